@@ -1,5 +1,5 @@
 # make                  builds both programs; this takes several minutes
-# sudo make install     copies them to /usr/local, with man pages, completions and a unit for systemd
+# sudo make install     copies them to /usr/local, with man pages, completions and a systemd unit
 # sudo make uninstall   removes these files, and lists what remains
 # make deb              builds a package for Debian and Ubuntu
 #
@@ -8,7 +8,7 @@
 # ARCH=arm64            cross-compiles for amd64 or arm64. First run
 #                       rustup target add aarch64-unknown-linux-gnu, and
 #                       apt install gcc-aarch64-linux-gnu
-# PROGRAMS=DIR          installs these programs, not those of the release build
+# PROGRAMS=DIR          installs the programs in DIR instead of the release build
 
 PREFIX = /usr/local
 
@@ -17,7 +17,7 @@ own := $(shell dpkg --print-architecture 2>/dev/null)
 ARCH = $(own)
 triple_amd64 = x86_64-unknown-linux-gnu
 triple_arm64 = aarch64-unknown-linux-gnu
-TARGET = $(if $(filter-out $(own),$(ARCH)),$(or $(triple_$(ARCH)),$(error ARCH is amd64 or arm64, not $(ARCH))))
+TARGET = $(if $(filter-out $(own),$(ARCH)),$(or $(triple_$(ARCH)),$(error ARCH must be amd64 or arm64, not $(ARCH))))
 
 built = $(or $(CARGO_TARGET_DIR),target)
 PROGRAMS = $(built)/$(if $(TARGET),$(TARGET)/)release
@@ -47,7 +47,7 @@ build:
 	$(if $(TARGET),cargo build --locked)
 
 install:
-	@[ -x "$(PROGRAMS)/cofferd" ] || { echo "$(PROGRAMS) has no programs: run 'make' first" >&2; exit 1; }
+	@[ -x "$(PROGRAMS)/cofferd" ] || { echo "$(PROGRAMS) does not contain cofferd: run 'make' first" >&2; exit 1; }
 	made=$$(mktemp -d)
 	trap 'rm -rf "$$made"' EXIT
 	packaging/pages "$(NATIVE)" "$$made"
@@ -71,10 +71,10 @@ uninstall:
 	# Remove only the pages that some version of Coffer generated.
 	grep -lsZ '^.." Written by coffer man' "$(man)"/man1/coffer*.1 | xargs -0r rm -f
 	! cmp -s packaging/coffer.default "$(settings)" || rm "$(settings)"
-	[ ! -e "$(settings)" ] || echo "$(settings) stays: it has your settings"
+	[ ! -e "$(settings)" ] || echo "$(settings) was kept because it contains your settings"
 	[ ! -e "$(DESTDIR)/var/lib/coffer" ] ||
-		echo "$(DESTDIR)/var/lib/coffer stays: it has keys and secrets of this node, perhaps their only copy"
-	! grep -qs '^coffer:' "$(DESTDIR)/etc/group" || echo "the group coffer stays: see groupdel"
+		echo "$(DESTDIR)/var/lib/coffer was kept because it may hold the only copy of this node's keys and secrets"
+	! grep -qs '^coffer:' "$(DESTDIR)/etc/group" || echo "the coffer group was kept; to remove it, run: groupdel coffer"
 
 deb: build
 	@packaging/deb "$(ARCH)" "$(built)" PROGRAMS="$(PROGRAMS)" NATIVE="$(NATIVE)"

@@ -112,7 +112,7 @@ pub(crate) enum Command {
     #[command(subcommand, after_help = access::GUIDE)]
     Access(AccessCommand),
     #[command(flatten)]
-    Own(LoginCommand),
+    Session(LoginCommand),
     /// Manage nodes
     #[command(subcommand)]
     Node(NodeCommand),
@@ -380,7 +380,7 @@ pub(crate) enum ParseArgError {
     )]
     Since,
     #[error("expected a number from 0 to 1 with at most three decimal places")]
-    Share,
+    Ratio,
     #[error("invalid scale specifier: expected SERVICE=REPLICAS, as in web=3")]
     Scale,
     #[error("unterminated quote or trailing backslash")]
@@ -495,8 +495,8 @@ mod tests {
         all
     }
 
-    /// Returns the defaults that are handwritten in the help text. Those that clap prints need no
-    /// check, since clap also applies them.
+    /// Returns the defaults that are written by hand in the help text. Defaults that clap prints
+    /// need no check, because they are the values that clap uses.
     fn written_defaults(verb: &clap::Command) -> Vec<(&clap::Arg, String)> {
         let all = verb.get_arguments().filter_map(|typed| {
             let help = typed.get_help()?.to_string();
@@ -517,7 +517,8 @@ mod tests {
                 "update commands have no defaults: {help}"
             );
             for (typed, default) in written_defaults(&verb) {
-                // A value that applies only when the flag is passed is not a default.
+                // A flag's implied value, which applies only when the flag is passed without one,
+                // must not be documented as a default.
                 let needs_value = typed.get_num_args().is_none_or(|count| count.min_values() > 0);
                 assert!(needs_value, "{} has no default: {help}", typed.get_id());
                 let expected = match typed.get_id().as_str() {
@@ -546,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn task_command_keeps_its_own_flags() {
+    fn flags_after_the_command_belong_to_the_task() {
         for (typed, is_command) in [
             (&["coffer", "service", "create", "--name", "n", "--", "sh", "-d", "--"][..], true),
             (&["coffer", "service", "create", "--name", "n", "sh", "-d", "--"][..], false),

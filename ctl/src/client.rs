@@ -1,7 +1,8 @@
-//! The gRPC client for `cofferd`. Responses are `coffer.v1` messages, checked for required fields.
+//! The gRPC client for `cofferd`. It returns `coffer.v1` messages after checking that their
+//! required fields are set.
 //!
-//! A client has one connection, either over the daemon's Unix socket or over TLS to a context's
-//! manager. Every call has a deadline.
+//! A client has one connection: either the daemon's Unix socket, or a TLS connection to one of the
+//! managers in a context. Every call has a deadline.
 
 mod access;
 pub(crate) mod audit;
@@ -63,7 +64,7 @@ pub(crate) use roots::RootRotationOptions;
 pub(crate) use secrets::{CreateOptions, MetadataChange, Rotation};
 pub(crate) use services::{LogLines, TaskExt};
 pub(crate) use streams::ResponseStream;
-pub(crate) use trust::{AccessToken, AddedLogin, Issuer, ListedIssuer, NewLogin, NewWay};
+pub(crate) use trust::{AccessToken, AddedLogin, Issuer, ListedIssuer, NewLogin, NewLoginMethod};
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
@@ -73,7 +74,7 @@ pub(crate) struct PendingKey {
     pub(crate) version: u32,
 }
 
-/// The unlock keys of a cluster.
+/// A cluster's active unlock key, and the pending key that is about to replace it.
 pub(crate) struct UnlockKeys {
     pub(crate) active: Option<Zeroizing<String>>,
     pub(crate) pending: Option<PendingKey>,
@@ -110,7 +111,7 @@ pub(crate) enum CallError {
 pub(crate) enum RejectionKind {
     /// The object does not exist, or the reference is invalid.
     NotFound,
-    /// The requested position is no longer retained, or has not been reached yet.
+    /// The requested log index is no longer retained, or has not been reached yet.
     OutOfRange,
     /// A precondition of the call is not met.
     Precondition,
@@ -172,7 +173,7 @@ impl Client {
         match channel {
             Ok(channel) => {
                 let channel =
-                    InterceptedService::new(channel, ConsistencyInterceptor(host.freshness()));
+                    InterceptedService::new(channel, ConsistencyInterceptor(host.consistency()));
                 Ok(Self { host: host.clone(), channel, has_warned: AtomicBool::new(false) })
             }
             Err(error) => Err(broken(host, &error)),
@@ -209,7 +210,7 @@ impl Client {
         SwarmClient::new(self.channel.clone())
     }
 
-    /// Checks that the daemon responds. An error response also counts.
+    /// Checks that the daemon is responding. Even an error response passes the check.
     pub(crate) async fn probe(&self) -> Result<(), CallError> {
         match self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await {
             Ok(_) | Err(CallError::Refused { .. }) => Ok(()),
@@ -265,8 +266,8 @@ impl Client {
         Ok(ResponseStream::new(&self.host, stream, true, |answer| key_status(answer.status)))
     }
 
-    /// Changes settings and autolock, and returns the pending key that turns autolock on, if any.
-    /// A dry run only reports whether the change would be refused.
+    /// Updates the swarm's settings, including autolock. If this turns autolock on, returns the
+    /// new, pending unlock key. A dry run only checks whether the change would be rejected.
     pub(crate) async fn update_swarm(
         &self,
         args: &UpdateSwarmArgs,
@@ -277,7 +278,7 @@ impl Client {
         self.request(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
     }
 
-    /// Activates the pending unlock key of this version.
+    /// Activates the pending unlock key that has the given version.
     pub(crate) async fn activate_unlock_key(&self, version: u32) -> Result<(), CallError> {
         let request = v1::ActivateUnlockKeyRequest { version };
         self.request(self.swarm().activate_unlock_key(request)).await.map(drop)
@@ -290,7 +291,8 @@ impl Client {
         self.request_within(JOIN_DEADLINE, call).await
     }
 
-    /// Returns the unlock keys. With `rotate`, first creates a new pending key.
+    /// Returns the active and pending unlock keys. If `rotate` is set, a new pending key is created
+    /// first.
     pub(crate) async fn unlock_keys(&self, rotate: bool) -> Result<UnlockKeys, CallError> {
         let request = v1::UnlockKeyRequest { rotate, dry_run: false };
         let response = self.request(self.swarm().unlock_key(request)).await?;
@@ -353,20 +355,21 @@ fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
         io::ErrorKind::NotFound => ("no such socket".to_owned(), START_ADVICE),
         io::ErrorKind::PermissionDenied => (
             "permission denied".to_owned(),
-            "run this as root, or join the group coffer and log in again",
+            "run this as root, or join the 'coffer' group and log in again",
         ),
         _ => (os_error(error), START_ADVICE),
     };
     CallError::Unreachable { host: host.clone(), reason, advice }
 }
 
-/// Converts a gRPC status to a `CallError`. Transport errors have a source, while daemon errors do
-/// not.
+/// Converts a gRPC status to a `CallError`. A status with a `source()` is a transport error; any
+/// other status was sent by the daemon.
 fn translate(host: &Host, status: &Status) -> CallError {
     if status.source().is_some() {
         return broken(host, status);
     }
-    // On the local socket, `Unauthenticated` means a wrong unlock key instead.
+    // From a remote manager, `Unauthenticated` means that the session is no longer valid. On the
+    // local socket it means that the unlock key was wrong, so it is reported like any other error.
     if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
         return logged_out(context);
     }

@@ -60,7 +60,9 @@ impl<M: Message + Wipe> Encoder for WipingEncoder<M> {
     type Error = Status;
 
     fn encode(&mut self, item: Wiped<M>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.0.encode(buffer).map_err(|_| Status::internal("the request does not fit its buffer"))
+        item.0
+            .encode(buffer)
+            .map_err(|_| Status::internal("the request is too large for the encoding buffer"))
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
         Command::Access(command) => Box::pin(access::run(choice, command)).await,
-        Command::Own(command) => Box::pin(login_command(choice, command)).await,
+        Command::Session(command) => Box::pin(login_command(choice, command)).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
@@ -70,7 +70,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
         Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
         Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
-        // This needs no daemon, so it works in any context.
+        // Key generation needs no running daemon, so it works in any context.
         Command::Backup(command @ BackupCommand::Keygen { .. }) => {
             backup::run(&choice.socket()?, command).await
         }
@@ -87,8 +87,8 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
     }
 }
 
-/// Returns whether a command must run locally, because it changes the daemon's machine or is served
-/// only on the socket.
+/// Returns whether a command only works with the local daemon, either because it changes the
+/// daemon's machine or because the daemon serves it only on its Unix socket.
 fn is_local_only(command: &Command) -> bool {
     use SwarmCommand::{Init, Join, Leave, Unlock};
     matches!(

@@ -24,7 +24,8 @@ pub(crate) enum Kind {
     Volume,
 }
 
-/// Maps value name prefixes in the usage text to object kinds.
+/// Maps the start of an argument's placeholder in the usage text, such as `SECRET`, to the kind of
+/// object that it names.
 const KINDS: [(&str, Kind); 6] = [
     ("SECRET", Kind::Secret),
     ("CONFIG", Kind::Config),

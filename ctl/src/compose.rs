@@ -59,8 +59,8 @@ pub(crate) struct Stack {
 
 /// Merges the files into one document and expands its variables. Later files override earlier ones.
 ///
-/// Relative paths are resolved against `folder`. If `is_shown` is set, variables in a secret's
-/// `content` are not expanded.
+/// Relative paths are resolved against `folder`. Set `is_shown` if the document will be printed.
+/// Variables in a secret's `content` are then left unexpanded, so that the value is not revealed.
 pub(crate) fn merged(
     files: &[File],
     folder: &Path,
@@ -88,7 +88,8 @@ fn parse(file: &File) -> Result<Value, ComposeError> {
         // Match Docker: 0440 is octal, and `no` is a string.
         legacy_octal_numbers: true,
         strict_booleans: true,
-        // A snippet in an error message could contain part of a secret.
+        // Do not quote the file in error messages, because the snippet could contain part of a
+        // secret.
         with_snippet: false,
     };
     let document = serde_saphyr::from_str_with_options(&file.text, options);
@@ -105,14 +106,14 @@ pub(crate) fn to_yaml(document: &Value) -> Result<String, ComposeError> {
 }
 
 /// Converts a merged document into a stack.
-pub(crate) fn read(document: &Value, around: &StackContext<'_>) -> Result<Stack, ComposeError> {
+pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack, ComposeError> {
     let root = YamlNode::root(document);
     root.check_keys(PARTS)?;
     let mut warnings = Vec::new();
     let values = |class: Class, part: &str| -> Result<Vec<StackValue>, ComposeError> {
         let members = root.member(part).map(|part| part.members()).transpose()?;
         let members = members.unwrap_or_default().into_iter();
-        members.map(|(key, place)| value::read(class, key, &place, around)).collect()
+        members.map(|(key, node)| value::read(class, key, &node, context)).collect()
     };
     let secrets = values(Class::Secret, "secrets")?;
     let configs = values(Class::Config, "configs")?;
@@ -120,15 +121,15 @@ pub(crate) fn read(document: &Value, around: &StackContext<'_>) -> Result<Stack,
         let members = root.member(part).map(|part| part.members()).transpose()?;
         Ok::<_, ComposeError>(members.unwrap_or_default())
     };
-    let networks = Networks::read(members("networks")?, around.stack, &mut warnings)?;
-    let mut beside = TopLevelResources { volumes: BTreeMap::new(), networks };
-    for (key, place) in members("volumes")? {
-        beside.volumes.insert(key.to_owned(), container::volume(key, &place, around)?);
+    let networks = Networks::read(members("networks")?, context.stack, &mut warnings)?;
+    let mut top_level = TopLevelResources { volumes: BTreeMap::new(), networks };
+    for (key, node) in members("volumes")? {
+        top_level.volumes.insert(key.to_owned(), container::volume(key, &node, context)?);
     }
     let mut services = Vec::new();
-    for (key, place) in members("services")? {
+    for (key, node) in members("services")? {
         let known = [&secrets[..], &configs[..]];
-        services.push(service::read(key, &place, (known, &beside), around, &mut warnings)?);
+        services.push(service::read(key, &node, (known, &top_level), context, &mut warnings)?);
     }
     Ok(Stack { services, secrets, configs, warnings })
 }
@@ -147,9 +148,9 @@ fn checked_labels(
     labels: Option<YamlNode<'_>>,
     stack: &str,
 ) -> Result<coffer_core::labels::Labels, ComposeError> {
-    let place = labels.clone();
-    coffer_core::labels::Labels::parse(stack_labels(labels, stack)?).map_err(|error| match place {
-        Some(place) => place.refused(error),
+    let node = labels.clone();
+    coffer_core::labels::Labels::parse(stack_labels(labels, stack)?).map_err(|error| match node {
+        Some(node) => node.refused(error),
         None => ComposeError::Refused { path: stack.to_owned(), reason: error.to_string() },
     })
 }

@@ -25,19 +25,21 @@ pub(crate) struct ContextName(String);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Context {
-    /// Taken from the file name.
+    /// The context's name, which comes from its file name rather than the file's contents.
     #[serde(skip, default = "ContextName::unnamed")]
     pub(crate) name: ContextName,
     /// The managers' `HOST:PORT` addresses, tried in order.
     #[serde(rename = "Addresses")]
     pub(crate) addrs: Vec<String>,
-    /// The API root as PEM. Only managers with a certificate from this root are trusted.
+    /// The API root certificate, in PEM format. Only managers with a certificate from this root are
+    /// trusted.
     pub(crate) root: String,
     pub(crate) identity: String,
-    /// A private SSH key, or the public half of a key in the agent.
+    /// The path to a private SSH key, or to the public key of a key pair in the SSH agent.
     #[serde(rename = "SSHKey")]
     pub(crate) ssh_key: PathBuf,
-    /// The OIDC provider, used instead of an SSH key. Machine logins have neither.
+    /// The OIDC provider, if the user logs in with OIDC instead of an SSH key. A machine login has
+    /// neither a provider nor an SSH key.
     #[serde(rename = "OIDC")]
     pub(crate) provider: Option<String>,
     /// The expiry of the latest session, in Unix nanoseconds.
@@ -81,8 +83,8 @@ impl ContextName {
         &self.0
     }
 
-    /// Returns the path for an agent key's public half, which `ssh-keygen` can only read from a
-    /// file.
+    /// Returns the path where the public key of an SSH agent key is saved. `ssh-keygen` needs that
+    /// key in a file to sign with the agent.
     pub(crate) fn agent_key_file(&self) -> Result<PathBuf, ContextError> {
         self.file("pub")
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
 
-/// A name and value. `None` means that the value comes from the caller's environment.
+/// A variable's name and value. A value of `None` is taken from this process's environment.
 pub(crate) type Variable = (String, Option<String>);
 
 /// An error from reading an env file. Messages omit the contents, which may be sensitive.
@@ -62,8 +62,8 @@ pub(crate) fn parse_variable(text: &str) -> Variable {
     }
 }
 
-/// Resolves variables to `NAME=VALUE` entries. The last definition wins. A bare name takes the
-/// caller's value, or is dropped if there is none.
+/// Resolves variables to `NAME=VALUE` entries. The last definition wins. A name without a value is
+/// looked up with `caller`, and is dropped if it is not set there.
 pub(crate) fn resolve(
     variables: impl IntoIterator<Item = Variable>,
     caller: impl Fn(&str) -> Option<String>,

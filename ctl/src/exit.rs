@@ -13,7 +13,8 @@ use crate::session::LoginRequired;
 use crate::{args, out};
 
 const CODE_FAILURE: u8 = 1;
-/// The exit code when the user must log in again. `status` already uses 2.
+/// The exit code when the user must log in again. Codes 2 and 3 are used by `status` and
+/// `access apply`.
 const CODE_LOGIN_ENDED: u8 = 4;
 const CODE_USAGE: u8 = 125;
 
@@ -21,7 +22,7 @@ const CODE_USAGE: u8 = 125;
 /// the caller sets another.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// `None` if the error has already been printed.
+    /// The message, or `None` if the error has already been printed.
     text: Option<String>,
     code: u8,
 }
@@ -46,8 +47,8 @@ impl Failure {
         Self { text: Some(text), code: self.code }
     }
 
-    /// Like `with_note`, but keeps a silent failure silent, since it may be caused by a closed
-    /// pipe.
+    /// Like `with_note`, but adds nothing to a failure that has no message, since such a failure
+    /// may only mean that the output pipe was closed.
     pub(crate) fn with_note_unless_silent(self, note: impl Display) -> Self {
         if self.text.is_some() { self.with_note(note) } else { self }
     }
@@ -106,11 +107,11 @@ pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return show(text),
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
-            return show(typed_command().render_help().to_string());
+            return show(invoked_command().render_help().to_string());
         }
         _ => {}
     }
-    out::failure(&usage_error(&text, &typed_command().render_usage().to_string()));
+    out::failure(&usage_error(&text, &invoked_command().render_usage().to_string()));
     ExitCode::from(CODE_USAGE)
 }
 
@@ -122,9 +123,10 @@ const NUMBERS: &[(&str, &str)] = &[
     ("number too large to fit in target type", "the number is too large"),
 ];
 
-/// Formats a parse error as the message, the usage and a pointer to `--help`. Replaces clap's
-/// usage, which includes flags set by the environment, and drops its tip about `--`, which would
-/// turn the argument into a service's command.
+/// Formats a parse error as the message, the usage and a pointer to `--help`. Clap's own usage line
+/// is replaced, because it includes flags that were set through environment variables. Clap's tip
+/// to use `--` is removed, because following it would make the argument part of a service's
+/// command.
 fn usage_error(text: &str, usage: &str) -> String {
     let what = ["\n\nUsage: ", "\n\nFor more information"]
         .iter()
@@ -135,13 +137,13 @@ fn usage_error(text: &str, usage: &str) -> String {
     format!("{}\n\n{}\n\nFor more information, try '--help'.", what.trim_end(), usage.trim_end())
 }
 
-/// Suggests the command that reads an object when the user typed another tool's verb for that. Clap
-/// compares spellings, so it would suggest `edit` for `get`.
+/// Suggests `read` or `inspect` when the user types another tool's verb for reading, such as `get`.
+/// Clap only compares spellings, so it would suggest `edit`.
 fn suggest_read(error: &mut clap::Error) {
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    let parent = typed_command();
+    let parent = invoked_command();
     let exists = |name: &&str| parent.find_subcommand(name).is_some();
     if matches!(verb.as_str(), "get" | "show" | "cat" | "view")
         && let Some(name) = ["read", "inspect"].into_iter().find(exists)
@@ -155,7 +157,7 @@ fn show(text: String) -> ExitCode {
 }
 
 /// Returns the deepest subcommand named on the command line.
-fn typed_command() -> Command {
+fn invoked_command() -> Command {
     let mut command = args::command();
     command.build();
     for word in std::env::args_os().skip(1) {

@@ -2,7 +2,7 @@
 
 use coffer_core::state::filter::Pairs;
 
-/// The error for an unsupported filter key. It starts like Docker Swarm's message.
+/// The error for an unsupported filter key. The first part of the message matches Docker Swarm's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid filter '{0}'; supported filters: {1}")]
 pub(crate) struct UnknownFilter(String, String);

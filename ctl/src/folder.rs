@@ -16,7 +16,7 @@ use crate::plaintext::{Plaintext, ReadError};
 pub(crate) enum FolderError {
     #[error("cannot read the directory {}: {reason}", .folder.display())]
     Folder { folder: PathBuf, reason: String },
-    #[error("there is no regular file in {}", .0.display())]
+    #[error("{} contains no regular files", .0.display())]
     Empty(PathBuf),
     #[error("the name of {} is not valid UTF-8", .0.display())]
     Name(PathBuf),
@@ -39,14 +39,14 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
     let files = regular_files(folder)?;
     let too_large = |bytes| FolderError::TooLarge { folder: folder.to_owned(), bytes };
     let limit = u64::try_from(REQUEST_BYTES_MAX).unwrap_or(u64::MAX);
-    let said = files.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
-    if said > limit {
-        return Err(too_large(said));
+    let reported_bytes = files.iter().fold(0_u64, |sum, (_, bytes)| sum.saturating_add(*bytes));
+    if reported_bytes > limit {
+        return Err(too_large(reported_bytes));
     }
     let (mut values, mut read_bytes) = (Vec::with_capacity(files.len()), 0_u64);
     for (name, _) in files {
         let value = Plaintext::obtain(class, &name, Some(&folder.join(&name)))?;
-        // Check again, since a file may have grown or reported the wrong size.
+        // Check the total size again, since a file may have grown or reported the wrong size.
         read_bytes += u64::try_from(value.size_bytes()).unwrap_or(u64::MAX);
         if read_bytes > limit {
             return Err(too_large(read_bytes));

@@ -1,5 +1,5 @@
-//! A daemon's address, which is a local socket or a context, and the read consistency to use. This
-//! module opens no connections.
+//! The daemon to connect to (a local socket or a context's managers), and the read consistency to
+//! request. This module opens no connections.
 
 mod choice;
 
@@ -31,9 +31,9 @@ pub(crate) struct Host {
 /// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DaemonAddr {
-    /// A Unix socket's path, short enough for the kernel.
+    /// The path of a Unix socket, at most `PATH_BYTES_MAX` bytes long.
     Socket(PathBuf),
-    /// Managers on other machines.
+    /// A saved context, which lists the addresses of remote managers.
     Context(Arc<Context>),
 }
 
@@ -43,9 +43,9 @@ pub(crate) enum ReadConsistency {
     /// Includes every write acknowledged before the read.
     #[default]
     Newest,
-    /// This manager's local state.
+    /// Returns the manager's local state, which may be out of date.
     Stale,
-    /// The state at this log index or later.
+    /// Returns the manager's local state once it has caught up to this log index.
     AtLeast(u64),
 }
 
@@ -65,7 +65,8 @@ pub(crate) enum HostError {
 }
 
 impl Host {
-    /// Parses `unix://PATH`. An empty string, such as an empty variable, selects the default.
+    /// Parses `unix://PATH`. An empty string, which can come from an empty `COFFER_HOST`, selects
+    /// the default socket.
     pub(crate) fn parse(text: &str) -> Result<Self, HostError> {
         let text = if text.is_empty() { DEFAULT } else { text };
         let Some(path) = text.strip_prefix(SCHEME) else {
@@ -121,7 +122,7 @@ impl Host {
     }
 
     /// Returns the read consistency level.
-    pub(crate) fn freshness(&self) -> ReadConsistency {
+    pub(crate) fn consistency(&self) -> ReadConsistency {
         self.reading
     }
 

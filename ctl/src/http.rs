@@ -12,7 +12,8 @@ use crate::human::os_error;
 /// The `User-Agent` header value.
 pub(crate) const AGENT: &str = concat!("coffer/", env!("CARGO_PKG_VERSION"));
 
-/// The request timeout. Lists and secrets should arrive quickly from any source.
+/// The timeout for a whole request. Every response that the CLI fetches should arrive well within
+/// it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum response size. Swarm's config list includes the values, at up to 1 MiB each.

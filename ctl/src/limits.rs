@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 
-/// The maximum secret size, matching Swarm's `< 512 000`.
+/// The maximum secret size. As in Docker Swarm, a secret must be smaller than 512,000 bytes.
 pub(crate) const SECRET_BYTES_MAX: usize = 511_999;
 
-/// The maximum config size, matching Swarm's `< 1 024 000`.
+/// The maximum config size. As in Docker Swarm, a config must be smaller than 1,024,000 bytes.
 pub(crate) const CONFIG_BYTES_MAX: usize = 1_023_999;
 
 /// How much of an oversized value to read, as a multiple of its size limit. Swarm's client also
@@ -24,15 +24,16 @@ pub(crate) const BATCH_MAX: usize = 10_000;
 /// The maximum input size at a prompt, well above any line that a user would type or paste.
 pub(crate) const PROMPT_BYTES_MAX: usize = 64 * 1024;
 
-/// The longest line that is treated as a password or token from `echo`. Anything longer is a
-/// document, where a trailing newline is normal.
+/// The longest line that is assumed to be a password or token piped from `echo`. Longer input is
+/// probably a document, in which a trailing newline is normal.
 pub(crate) const ECHOED_BYTES_MAX: usize = 256;
 
-/// The allowed lengths of a generated password. Shorter ones are guessable, and no program accepts
-/// longer ones.
+/// The allowed lengths of a generated password. Shorter passwords could be guessed, and programs
+/// are unlikely to accept longer ones.
 pub(crate) const PASSWORD_CHARACTERS: RangeInclusive<usize> = 8..=1_024;
 
-/// The maximum number of pages in a list, which covers more objects than a cluster can hold.
+/// The maximum number of pages fetched for one list. This is enough for more objects than a cluster
+/// can hold.
 pub(crate) const PAGES_MAX: usize = 10_000;
 
 /// The default call timeout. The daemon's own timeouts are shorter, so waiting longer would not
@@ -42,17 +43,17 @@ pub(crate) const CALL_DEADLINE: Duration = Duration::from_secs(30);
 /// The timeout for scanning the whole audit log, which may be several gigabytes on a slow disk.
 pub(crate) const VERIFY_DEADLINE: Duration = Duration::from_mins(10);
 
-/// The idle time after which all past events are assumed to have arrived. The stream does not mark
-/// the end of its history.
-pub(crate) const EVENTS_QUIET: Duration = Duration::from_secs(2);
+/// How long `events --no-follow` waits for another event before it assumes that all past events
+/// have arrived. The stream has no marker for the end of the past events.
+pub(crate) const EVENTS_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of objects shown per audit row. A batch can have thousands.
+/// The maximum number of objects shown in one audit row. A single batch call can affect thousands.
 pub(crate) const AUDIT_OBJECTS_SHOWN: usize = 3;
 
 /// The maximum length of a reply to a confirmation prompt.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 256;
 
-/// The polling interval.
+/// The delay between checks when the CLI polls for a change.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// The timeout for joining or leaving, which covers connecting plus a 20 s wait for the other
@@ -68,8 +69,8 @@ pub(crate) const BACKUP_KEY_BYTES_MAX: usize = 64 * 1024;
 /// The backup chunk size, matching the daemon's.
 pub(crate) const BACKUP_PIECE_BYTES: usize = 256 * 1024;
 
-/// How much of a backup to send to read its header. This covers the recipient list and the first
-/// chunk.
+/// How many bytes of a backup the daemon needs to read its header. This is enough for the recipient
+/// list and the first encrypted chunk.
 pub(crate) const BACKUP_START_BYTES: u64 = 2 * 1024 * 1024;
 
 /// The maximum env file size. A service with more variables would not fit in a request.
@@ -82,8 +83,8 @@ pub(crate) const IMPORT_MAX: usize = 100_000;
 /// The maximum Compose file size, equal to the request size limit.
 pub(crate) const COMPOSE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
-/// The maximum number of secrets per read request. Each is recorded in a log entry, and the
-/// response may contain fewer.
+/// The maximum number of secrets per read request, because they must all be recorded in one log
+/// entry. The response may contain fewer secrets than were requested.
 pub(crate) const READ_BATCH_MAX: usize = 256;
 
 /// The maximum size of a session's PEM key or certificate, which is normally under 1,000 bytes.
@@ -92,8 +93,8 @@ pub(crate) const SESSION_FILE_BYTES_MAX: usize = 16 * 1024;
 /// The maximum login line length, with ample room for a 255-byte hostname, a digest and a code.
 pub(crate) const LOGIN_LINE_BYTES_MAX: usize = 1_024;
 
-/// The maximum number of addresses per context, twice the practical number of managers. Each dead
-/// address adds seconds of delay.
+/// The maximum number of addresses per context, which is twice the largest practical number of
+/// managers. Each unreachable address delays a connection by several seconds.
 pub(crate) const ADDRS_MAX: usize = 14;
 
 /// Returns the maximum value size for `class`.

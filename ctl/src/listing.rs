@@ -17,11 +17,12 @@ pub(crate) struct Column {
     pub(crate) header: &'static str,
     /// Whether the column appears in the default table.
     pub(crate) is_shown: bool,
-    /// Whether a narrow terminal may show only the start of each cell.
+    /// Whether the cells may be truncated to fit a narrow terminal.
     is_abbreviated: bool,
 }
 
-/// The ID column of objects that commands also accept by a prefix of their ID.
+/// The ID column for objects that can be referred to by an ID prefix, so their IDs are safe to
+/// truncate.
 pub(crate) const ID_COLUMN: Column = Column { is_abbreviated: true, ..shown("ID", "ID") };
 
 /// Creates a column that appears in the default table.
@@ -34,7 +35,7 @@ pub(crate) const fn hidden(field: &'static str, header: &'static str) -> Column 
     Column { field, header, is_shown: false, is_abbreviated: false }
 }
 
-/// A row's cells, and the labels that `.Label` looks up.
+/// One row of a list: its cells, and the labels that templates can look up with `.Label`.
 pub(crate) struct Row {
     pub(crate) cells: Vec<String>,
     pub(crate) labels: Labels,
@@ -42,7 +43,7 @@ pub(crate) struct Row {
     pub(crate) mark: &'static str,
 }
 
-/// A list; the first column is the ID.
+/// The columns and rows of a list. The first column identifies the row.
 pub(crate) struct Listing {
     pub(crate) columns: &'static [Column],
     pub(crate) rows: Vec<Row>,

@@ -1,5 +1,5 @@
 //! All writes to standard output and standard error. This module handles closed pipes, and keeps
-//! untrusted text from controlling the terminal. Files and pipes get every byte unchanged.
+//! untrusted text from controlling the terminal. Output to files and pipes is not filtered.
 
 use std::fmt::{self, Display};
 use std::fs::File;
@@ -20,8 +20,8 @@ pub(crate) fn line(text: impl Display) -> io::Result<()> {
     write(&mut io::stdout(), format_args!("{text}\n"))
 }
 
-/// Writes one line for a command that changes something. A closed pipe is ignored, because stopping
-/// would silently leave the change half done.
+/// Writes one line of output from a command that changes the cluster. A closed pipe is ignored,
+/// because exiting at that point would silently leave the change half done.
 pub(crate) fn progress(text: impl Display) -> io::Result<()> {
     match line(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -29,8 +29,9 @@ pub(crate) fn progress(text: impl Display) -> io::Result<()> {
     }
 }
 
-/// Runs a read-only command until it finishes or its output is closed. Otherwise it could wait
-/// forever for something to print.
+/// Runs a read-only command until it finishes or the reader of standard output goes away. Without
+/// this, a command that follows an idle stream would not notice the closed pipe until its next
+/// write.
 pub(crate) async fn while_read<E>(shown: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     tokio::select! {
         // Print the available output before checking for a closed pipe.
@@ -43,7 +44,8 @@ pub(crate) async fn while_read<E>(shown: impl Future<Output = Result<(), E>>) ->
 /// Completes when the reader of standard output closes it. Never completes for a file.
 async fn abandoned() {
     let (sender, closed) = oneshot::channel();
-    // Polling on the runtime would require a non-blocking pipe, but other processes may share it.
+    // Poll from a separate thread. The async runtime would need to make the pipe non-blocking,
+    // which would affect other processes that share it.
     thread::spawn(move || {
         let stdout = io::stdout();
         // `poll` reports a hangup even if no events are requested.
@@ -64,7 +66,7 @@ pub(crate) fn text(text: impl Display) -> io::Result<()> {
     stdout.flush()
 }
 
-/// Writes a page, which has already removed the control characters from its text.
+/// Writes a page without filtering it. `Page` has already removed control characters from its text.
 pub(crate) fn page(to: &mut impl Write, page: &Page) -> io::Result<()> {
     progress::suspend(|| to.write_all(page.as_str().as_bytes()))
 }
@@ -118,8 +120,9 @@ pub(crate) fn prompt(text: &str) {
     write(&mut stderr, text).and_then(|()| stderr.flush()).ok();
 }
 
-/// Writes text, filtered if `to` is a terminal. The stream must not be locked: the progress display
-/// redraws from another thread, which takes its own lock first.
+/// Writes text, replacing control characters if `to` is a terminal. The caller must not hold the
+/// stream's lock: the progress display's thread takes its own lock and then the stream's, so that
+/// could deadlock.
 fn write(to: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<()> {
     if to.is_terminal() {
         let print = || fmt::write(&mut Screen(to), format_args!("{text}"));
@@ -136,7 +139,8 @@ fn is_harmless(letter: char) -> bool {
 }
 
 impl<W: Write> fmt::Write for Screen<W> {
-    /// Writes without copying, because the text may be a key.
+    /// Writes the text without copying it, because it may be a secret key and a copy would not be
+    /// wiped.
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let is_hidden = |letter| !is_harmless(letter);
         let write_part = |part: &str| {

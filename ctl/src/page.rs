@@ -1,4 +1,4 @@
-//! Output that adapts to a terminal with color and word wrapping. A pipe gets plain, unwrapped text.
+//! Formatted output. On a terminal, text is colored and word-wrapped; in a pipe, it is left plain.
 
 use std::io;
 
@@ -32,8 +32,8 @@ impl Tone {
     }
 }
 
-/// Text that is being laid out for printing. Control characters are removed from everything that is
-/// added, so the page's own colors are its only escape sequences. The default page is for a pipe.
+/// A buffer of formatted text. Control characters are removed from all text that is added, so the
+/// only escape sequences are the page's own colors. `Page::default()` formats for a pipe.
 #[derive(Default)]
 pub(crate) struct Page {
     text: String,

@@ -23,7 +23,7 @@ pub(crate) struct Plaintext(Zeroizing<Vec<u8>>);
 /// An error from reading a value. Messages match Docker's where possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
-    #[error("{0} file is required: name one, or '-' for standard input")]
+    #[error("{0} file is required: pass a file name, or '-' for standard input")]
     FileMissing(Class),
     #[error("error reading from {file}: open {file}: {reason}")]
     Open { file: String, reason: String },
@@ -74,11 +74,11 @@ impl Plaintext {
             Ok(source) => source,
             Err(error) => return Err(ReadError::Open { file, reason: os_error(&error) }),
         };
-        // The reported size is usually right. One extra byte lets the read detect the end of the
-        // file.
-        let said = source.metadata().map_or(0, |found| found.len().saturating_add(1));
+        // Size the buffer from the file's reported size, which is usually right. The extra byte
+        // lets the read detect the end of the file without growing the buffer.
+        let size_hint = source.metadata().map_or(0, |found| found.len().saturating_add(1));
         let bytes_max = READ_LIMITS * (value_bytes_max(class) + 1);
-        match read_bounded(source, usize::try_from(said).unwrap_or(usize::MAX), bytes_max) {
+        match read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max) {
             Ok(bytes) => Self::sized(class, name, bytes),
             Err(error) => Err(ReadError::Read { file, reason: os_error(&error) }),
         }
@@ -108,7 +108,7 @@ impl Plaintext {
 
     /// Returns whether the value looks like `echo` output, which is one short line of text with a
     /// trailing newline.
-    pub(crate) fn is_echoed(&self) -> bool {
+    pub(crate) fn looks_like_echo(&self) -> bool {
         let line = self.0.strip_suffix(b"\n").filter(|line| line.len() <= ECHOED_BYTES_MAX);
         let text = line.and_then(|line| std::str::from_utf8(line).ok());
         text.is_some_and(|text| !text.contains(char::is_control))
@@ -121,7 +121,7 @@ impl Plaintext {
         }
     }
 
-    /// Moves the buffer out for use in a request, which must wipe it.
+    /// Moves the bytes out for use in a request. The caller is responsible for wiping them.
     pub(crate) fn danger_into_bytes(mut self) -> Vec<u8> {
         std::mem::take(&mut *self.0)
     }
@@ -154,8 +154,8 @@ impl Plaintext {
 /// Reads up to `bytes_max` bytes from a file or `-` into a buffer that is wiped on drop.
 pub(crate) fn read_file(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let source = if path == Path::new("-") { stdin()? } else { File::open(path)? };
-    let said = source.metadata()?.len().saturating_add(1);
-    read_bounded(source, usize::try_from(said).unwrap_or(usize::MAX), bytes_max)
+    let size_hint = source.metadata()?.len().saturating_add(1);
+    read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max)
 }
 
 /// Opens standard input, bypassing the standard library's buffer, which is never wiped.
@@ -163,14 +163,15 @@ fn stdin() -> io::Result<File> {
     io::stdin().as_fd().try_clone_to_owned().map(File::from)
 }
 
-/// Reads up to `bytes_max` bytes. A buffer that turns out too small is copied and wiped, since
-/// reallocating would leave copies in memory.
+/// Reads up to `bytes_max` bytes, starting with a buffer of `size_hint` bytes. If that is too
+/// small, the data is copied to a larger buffer and the first one is wiped, because reallocating
+/// would leave an unwiped copy in memory.
 fn read_bounded(
     mut source: impl Read,
-    said: usize,
+    size_hint: usize,
     bytes_max: usize,
 ) -> io::Result<Zeroizing<Vec<u8>>> {
-    let mut buffer = Zeroizing::new(vec![0; said.min(bytes_max)]);
+    let mut buffer = Zeroizing::new(vec![0; size_hint.min(bytes_max)]);
     let mut filled = fill(&mut source, &mut buffer)?;
     if filled == buffer.len() && filled < bytes_max {
         let mut larger = Zeroizing::new(vec![0; bytes_max]);
@@ -231,20 +232,25 @@ mod tests {
 
     #[test]
     fn file_is_fully_read_despite_wrong_size_hint() {
-        for (length, said) in [(0, 0), (0, 1), (5, 0), (5, 3), (5, 5), (5, 6), (5, 100), (9, 10)] {
-            let read = read_bounded(source(length), said, 10).unwrap();
-            assert_eq!(read.len(), length, "{length} bytes with size hint {said}");
-            assert!(read.iter().all(|byte| *byte == 7), "{length} bytes with size hint {said}");
+        for (length, size_hint) in
+            [(0, 0), (0, 1), (5, 0), (5, 3), (5, 5), (5, 6), (5, 100), (9, 10)]
+        {
+            let read = read_bounded(source(length), size_hint, 10).unwrap();
+            assert_eq!(read.len(), length, "{length} bytes with size hint {size_hint}");
+            assert!(
+                read.iter().all(|byte| *byte == 7),
+                "{length} bytes with size hint {size_hint}"
+            );
         }
     }
 
     #[test]
     fn endless_input_stops_at_limit() {
-        for said in [0, 3, 10, usize::MAX] {
+        for size_hint in [0, 3, 10, usize::MAX] {
             assert_eq!(
-                read_bounded(io::repeat(7), said, 10).unwrap().len(),
+                read_bounded(io::repeat(7), size_hint, 10).unwrap().len(),
                 10,
-                "size hint {said}"
+                "size hint {size_hint}"
             );
         }
     }
@@ -265,7 +271,7 @@ mod tests {
             ("\0\n", false),
             ("", false),
         ] {
-            assert_eq!(Plaintext::sample(value).is_echoed(), expected, "{value:?}");
+            assert_eq!(Plaintext::sample(value).looks_like_echo(), expected, "{value:?}");
         }
     }
 

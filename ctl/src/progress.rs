@@ -1,5 +1,5 @@
-//! The progress display of a long operation: one line that is redrawn on a terminal, or a new line
-//! for each change in a pipe.
+//! The progress display for long operations. On a terminal, it redraws a single line. In a pipe, it
+//! prints a new line for each change.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard};
@@ -13,7 +13,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(120);
 const SPINNER: &str = "{spinner} {msg}";
 const BAR: &str = "{spinner} [{bar:16}] {msg}";
 
-/// The display that is on the screen. Other output has to hide it while it prints.
+/// Returns the progress bar that is currently on the screen, if any. It must be hidden while other
+/// output is printed.
 fn visible() -> MutexGuard<'static, Option<ProgressBar>> {
     static VISIBLE: Mutex<Option<ProgressBar>> = Mutex::new(None);
     VISIBLE.lock().expect("no holder of this lock panics")
@@ -54,7 +55,7 @@ impl ProgressLine {
         !self.bar.is_hidden()
     }
 
-    /// Shows a bar that is `done / total` full, unless that would move it backward.
+    /// Sets the progress bar to `done / total`. The bar never moves backward.
     pub(crate) fn advance(&self, done: u64, total: u64) {
         let percent = done.saturating_mul(100).checked_div(total).unwrap_or(100);
         self.bar.set_style(style(BAR));

@@ -32,7 +32,8 @@ pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError>
     if first == second { Ok(first) } else { Err(PromptError::Different) }
 }
 
-/// Prompts once, for input that the recipient will validate.
+/// Prompts once for hidden input. Use this for input that is validated later, so that a typo is
+/// caught without a second prompt.
 pub(crate) fn ask_once(text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     ask(&QuietTerminal::enter()?, text)
 }
@@ -69,8 +70,8 @@ impl Read for RawStdin<'_> {
     }
 }
 
-/// A terminal with echo, line editing and signal keys disabled. Ctrl-C is handled here, because it
-/// would otherwise kill the process with echo still off.
+/// A terminal with echo, line editing and signal keys disabled. `read_line` handles Ctrl-C itself,
+/// because SIGINT would kill the process and leave echo turned off.
 struct QuietTerminal {
     stdin: Stdin,
     before: Termios,

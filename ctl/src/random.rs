@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn successive_values_differ() {
+    fn successive_random_values_differ() {
         assert_ne!(bytes::<16>(), bytes::<16>());
         assert_eq!(hex::<8>().len(), 16);
     }

@@ -1,5 +1,5 @@
-//! Session keys and their files. The file names match what the Docker CLI expects, so the directory
-//! works as `DOCKER_CERT_PATH`.
+//! Session keys and their files. The files have the names that the Docker CLI expects, so their
+//! directory can be used as `DOCKER_CERT_PATH`.
 
 use std::path::PathBuf;
 use std::{fs, io};

@@ -1,4 +1,5 @@
-//! Table layout. A pipe gets Docker's layout, and a terminal gets one that fits its width.
+//! Table layout. Piped output uses Docker's layout, and terminal output is fitted to the terminal's
+//! width.
 
 use console::measure_text_width;
 
@@ -25,8 +26,8 @@ pub(crate) fn layout(rows: &[Vec<String>]) -> String {
 
 /// Appends a table whose first row is the header. All rows must have the same number of cells.
 ///
-/// Nothing is cut off. A table that is too wide first loses its empty columns, then wraps its
-/// cells, and as a last resort becomes a list with one field on each line.
+/// No text is truncated. If the table is too wide, its empty columns are dropped first, and then
+/// its cells are wrapped. As a last resort, it is printed as a list with one field per line.
 pub(crate) fn append(page: &mut Page, rows: &[Vec<String>]) {
     let Some(width) = page.width() else {
         return layout(rows).lines().for_each(|line| page.line(Tone::Plain, line));
@@ -73,7 +74,8 @@ fn shrink(rows: &[Vec<String>], width: usize) -> Option<Vec<usize>> {
     let body = widths(&rows[1..], measure_text_width);
     let mut widths = widths(rows, measure_text_width);
     while total(&widths) > width {
-        // Wrapping the header costs one line, but wrapping a cell can cost one for each row.
+        // Prefer to narrow a column whose header is wider than its cells. Wrapping the header adds
+        // one line, but wrapping the cells can add one line per row.
         let priority = |&column: &usize| (Some(&widths[column]) > body.get(column), widths[column]);
         let candidates = (0..widths.len()).filter(|&column| widths[column] > minimums[column]);
         let column = candidates.max_by_key(priority)?;
@@ -110,7 +112,8 @@ fn append_list(page: &mut Page, header: &[String], body: &[Vec<String>]) {
     }
 }
 
-/// Colors only the columns that hold a state, so that a secret named `failed` stays plain.
+/// Returns a cell's color. Only status columns are colored, so that a secret named `failed` is not
+/// shown in red.
 fn tone(header: &str, cell: &str) -> Tone {
     let word = cell.split([' ', ':', ',']).next().unwrap_or_default().to_lowercase();
     match header {
@@ -139,7 +142,7 @@ fn state_tone(state: &str) -> Tone {
     }
 }
 
-/// Truncates text to `max` characters, the last of which is then an ellipsis.
+/// Truncates text to `max` characters. If the text was too long, the last character is an ellipsis.
 pub(crate) fn ellipsis(text: &str, max: usize) -> String {
     if text.chars().count() > max {
         text.chars().take(max.saturating_sub(1)).chain(['\u{2026}']).collect()
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn piped_columns_have_dockers_widths() {
+    fn piped_table_uses_docker_column_widths() {
         let text = layout(&rows(&[&["ID", "NAME", "AGE"], &["0123456789", "a", "1 second ago"]]));
         assert_eq!(text, "ID           NAME      AGE\n0123456789   a         1 second ago\n");
     }

@@ -61,8 +61,8 @@ impl Template {
         Ok(Self(parts))
     }
 
-    pub(crate) fn render(&self, facts: &TemplateData<'_>) -> Result<String, TemplateError> {
-        self.0.iter().map(|part| render_part(part, facts)).collect()
+    pub(crate) fn render(&self, data: &TemplateData<'_>) -> Result<String, TemplateError> {
+        self.0.iter().map(|part| render_part(part, data)).collect()
     }
 }
 
@@ -96,8 +96,8 @@ fn parse_path(text: &str) -> Option<Path> {
     names.split('.').all(is_name).then(|| Path(names.split('.').map(str::to_owned).collect()))
 }
 
-/// Parses a Go string literal. Double-quoted strings are parsed as JSON, which shares the common
-/// escapes.
+/// Parses a Go string literal. Double-quoted strings are parsed as JSON, because the common escape
+/// sequences are the same in both.
 fn parse_quoted(text: &str) -> Option<String> {
     match text.strip_prefix('`').and_then(|rest| rest.strip_suffix('`')) {
         Some(raw) => Some(raw.to_owned()),
@@ -105,16 +105,16 @@ fn parse_quoted(text: &str) -> Option<String> {
     }
 }
 
-fn render_part(part: &Part, facts: &TemplateData<'_>) -> Result<String, TemplateError> {
+fn render_part(part: &Part, data: &TemplateData<'_>) -> Result<String, TemplateError> {
     Ok(match part {
         Part::Literal(text) => text.clone(),
-        Part::Field(path) => plain(path.find(facts.fields)?),
-        Part::Json(path) => path.find(facts.fields)?.to_string(),
+        Part::Field(path) => plain(path.find(data.fields)?),
+        Part::Json(path) => path.find(data.fields)?.to_string(),
         Part::Index(path, key) => {
-            path.find(facts.fields)?.get(key.as_str()).map(plain).unwrap_or_default()
+            path.find(data.fields)?.get(key.as_str()).map(plain).unwrap_or_default()
         }
         Part::Label(key) => {
-            let labels = facts.labels.ok_or(TemplateError::NoLabels)?;
+            let labels = data.labels.ok_or(TemplateError::NoLabels)?;
             labels.get(key).cloned().unwrap_or_default()
         }
     })

@@ -20,7 +20,7 @@ use crate::human::os_error;
 pub(crate) enum TlsError {
     #[error("cannot read {file}: {reason}")]
     Read { file: String, reason: String },
-    #[error("there is no certificate in {0}: expected PEM")]
+    #[error("{0} contains no PEM certificates")]
     Empty(String),
     #[error(
         "no trusted CA certificates found on this system: install ca-certificates, or set SSL_CERT_FILE"

@@ -12,8 +12,8 @@ pub enum OpenOutcome {
     /// The caller is in the task's PID namespace or a nested one, and can now read this version.
     Admitted,
     /// The caller is outside the task's PID namespace.
-    Stranger,
-    /// No task has been admitted to the subtree yet.
+    Outsider,
+    /// No task has been granted access to the subtree yet.
     NotYetAdmitted,
 }
 
@@ -55,9 +55,10 @@ pub trait OpenObserver: Send + Sync {
     /// Records one attempt to open a file.
     fn opened(&self, record: OpenRecord) -> Recorded;
 
-    /// Receives the kernel's poll handles for all waiters each time one is added, so that a later
-    /// process can resume from a [`crate::SavedFileSystem`]. Returns `false` if the handles should
-    /// be reported again.
+    /// Called each time a process starts polling `..events`, with the kernel's poll handles for all
+    /// such processes. The observer should save them, so that the next daemon can put them in a
+    /// [`crate::SavedFileSystem`]. Returns `false` if they were not saved and should be reported
+    /// again.
     fn waiting(&self, waiters: &[u64]) -> bool {
         let _ = waiters;
         true

@@ -1,4 +1,4 @@
-//! Maps the errors of the tree and the server to error numbers.
+//! Maps file system errors to `errno` values.
 
 use fuser::Errno;
 

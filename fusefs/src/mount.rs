@@ -26,7 +26,7 @@ pub(crate) const RESTRICTED: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
     .union(MountAttrFlags::MOUNT_ATTR_NODEV)
     .union(MountAttrFlags::MOUNT_ATTR_NOEXEC);
 
-/// Opens the device for one connection.
+/// Opens `/dev/fuse`. Each open descriptor can serve one FUSE connection.
 pub(crate) fn open_device() -> io::Result<OwnedFd> {
     Ok(File::options().read(true).write(true).open(DEVICE)?.into())
 }
@@ -118,8 +118,9 @@ pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> 
     Ok(rustix::mount::open_tree(root.as_fd(), segment, flags)?)
 }
 
-/// Clones a whole mount. Before Linux 6.15 this works only once for a detached mount, which has to
-/// be attached for a moment and cannot be attached again. Its descriptors stay usable.
+/// Clones a whole mount. Before Linux 6.15, a detached mount can be cloned only once, because it
+/// must be attached briefly to be cloned, and it cannot be attached a second time. Descriptors for
+/// the original mount stay usable.
 pub(crate) fn clone_mount(root: &OwnedFd) -> io::Result<OwnedFd> {
     match clone_attached(root) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => attach_and_clone(root),
@@ -177,7 +178,7 @@ fn attach(mount: &OwnedFd, path: &str) -> Result<(), Errno> {
     rustix::mount::move_mount(mount, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-/// Clones a whole mount, with the same attributes and without a lookup.
+/// Clones a whole mount, keeping its attributes. This does not send a lookup to the FUSE server.
 fn clone_attached(root: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -203,31 +204,31 @@ pub(crate) fn notify(device: &OwnedFd, code: i32, body: &[u8]) -> io::Result<()>
 const INIT: u32 = 26;
 const HEADER_BYTES: usize = 40;
 const INIT_BYTES: usize = 64;
-/// Indicates that the request includes the upper 32 bits of the capability flags.
+/// The flag that indicates that a `FUSE_INIT` request includes the upper 32 capability bits.
 const INIT_EXT: u64 = 1 << 30;
 /// The protocol version in the synthetic `FUSE_INIT`. The requests that we serve have not changed
 /// since Linux 5.10.
 const VERSION: [u32; 2] = [7, 40];
 
 /// Creates a fake device with a queued `FUSE_INIT` that repeats the kernel's original capabilities.
-/// Also returns the other end, which receives the reply.
+/// Also returns the other end of the socket pair, which receives the reply.
 pub(crate) fn fake_device(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
     let (device, kernel) = socket_pair()?;
     let offered = offered | INIT_EXT;
     let low = u32::try_from(offered & u64::from(u32::MAX)).unwrap_or_default();
     let high = u32::try_from(offered >> 32).unwrap_or_default();
     let bytes = u32::try_from(HEADER_BYTES + INIT_BYTES).unwrap_or_default();
-    let mut greeting = Vec::with_capacity(HEADER_BYTES + INIT_BYTES);
+    let mut init_request = Vec::with_capacity(HEADER_BYTES + INIT_BYTES);
     for number in [bytes, INIT, 1, 0] {
-        greeting.extend_from_slice(&number.to_ne_bytes());
+        init_request.extend_from_slice(&number.to_ne_bytes());
     }
-    greeting.resize(HEADER_BYTES, 0);
+    init_request.resize(HEADER_BYTES, 0);
     let ahead = 128 << 10;
     for number in [VERSION[0], VERSION[1], ahead, low, high] {
-        greeting.extend_from_slice(&u32::to_ne_bytes(number));
+        init_request.extend_from_slice(&u32::to_ne_bytes(number));
     }
-    greeting.resize(HEADER_BYTES + INIT_BYTES, 0);
-    rustix::io::write(&kernel, &greeting)?;
+    init_request.resize(HEADER_BYTES + INIT_BYTES, 0);
+    rustix::io::write(&kernel, &init_request)?;
     Ok((device, kernel))
 }
 

@@ -1,6 +1,6 @@
 //! Validated subtree IDs and file names.
 //!
-//! This module attaches no meaning to a name.
+//! This module checks only the syntax of names, and does not interpret them.
 
 use std::borrow::Borrow;
 
@@ -17,7 +17,7 @@ impl SubtreeId {
         Self(u64::from_le_bytes(bytes))
     }
 
-    /// Returns the ID as a number, for use in records.
+    /// Returns the ID as a number, for use in audit records and saved state.
     pub fn number(self) -> u64 {
         self.0
     }

@@ -30,9 +30,9 @@ pub struct PidNamespace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AccessScope {
     Namespace(PidNamespace),
-    /// A container that is about to start. Its PID namespace is unknown until its first process
-    /// runs, and that process may open a file immediately. We check the thread's cgroup instead,
-    /// since engines name a container's cgroup after its ID.
+    /// The processes of a container that is about to start. The container's PID namespace is
+    /// unknown until its first process runs, and that process may open a file immediately. We check
+    /// the thread's cgroup instead, since container engines name a container's cgroup after its ID.
     Container(Arc<str>),
 }
 

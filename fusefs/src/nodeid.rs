@@ -1,8 +1,8 @@
 //! Node IDs, computed as a keyed hash of the node's identity. They are stable across restarts with
 //! the same key and cannot be guessed without it.
 //!
-//! Unguessable IDs do not hide anything on their own, so file handle export is also disabled in the
-//! kernel.
+//! Unguessable IDs are not enough to protect a file, so the server also asks the kernel to disable
+//! opening by file handle.
 
 #[expect(
     deprecated,

@@ -1,11 +1,12 @@
 //! Creates mounts of individual subtrees.
 //!
-//! To do so, the kernel sends the server a lookup, and a thread cannot be killed while it waits for
-//! a request that the server has already read. If an ordinary thread made the call, a daemon killed
-//! at that moment would hang forever with all its descriptors open. The call is therefore made by a
-//! thread that holds only the descriptors it needs. All others close when the process dies, which
-//! unblocks the thread: either the connection closes with its device, or the process that kept the
-//! device passes it to a new daemon, which replies.
+//! Creating such a mount makes the kernel send a lookup to our own FUSE server, and a thread cannot
+//! be killed while it waits for a request that the server has already read. If an ordinary thread
+//! created the mount, a daemon killed at that moment would hang forever with all its descriptors
+//! open. A dedicated thread, which holds only the descriptors it needs, therefore creates the
+//! mounts. All other descriptors close when the process dies, which unblocks the thread: either the
+//! connection closes with its device, or the supervisor passes the device to a new daemon, which
+//! replies.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -22,7 +23,7 @@ use rustix::net::{
 use crate::mount;
 
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
-/// Longer than any subtree name.
+/// The size of the buffer for a subtree's name. It is larger than any valid name.
 const NAME_BYTES_MAX: usize = 255;
 
 /// A handle to the mounting thread, which exits when the handle is dropped.
@@ -66,7 +67,8 @@ fn serve([root, namespace, socket]: [OwnedFd; 3]) {
     let mut name = [0; NAME_BYTES_MAX];
     loop {
         let heard = retry_on_intr(|| rustix::net::recv(&socket, &mut name, RecvFlags::empty()));
-        // An empty message means that the file system is gone.
+        // An empty message means that the other end has closed, because the file system was
+        // dropped.
         let Some(name) = heard.ok().and_then(|(_, length)| name.get(..length)) else { return };
         let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
         if name.is_empty() || answer(&socket, clone()).is_err() {

@@ -21,7 +21,7 @@ pub enum NoFuse {
     Namespace(io::Error),
 }
 
-/// Checks that [`crate::FileSystem`] can work here. Leaves nothing behind.
+/// Checks that [`crate::FileSystem`] can work on this host. The check leaves no mounts behind.
 pub fn probe() -> Result<(), NoFuse> {
     mount::open_device().map_err(NoFuse::Device)?;
     rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)

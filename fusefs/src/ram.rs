@@ -1,4 +1,5 @@
-//! The fallback without FUSE: in-memory files behind symlinks, in the layout that Kubernetes uses.
+//! The fallback for hosts without FUSE: in-memory files behind symlinks, in the layout that
+//! Kubernetes uses.
 //!
 //! A file `token` links to `..data/token`, a directory `tls` links to `..data/tls`, and `..data`
 //! links to the current revision's directory. A single rename replaces all files, and is visible to
@@ -40,7 +41,7 @@ struct Revisions {
     former: VecDeque<(u64, Instant)>,
     /// The size of the largest revision so far.
     bytes_max: usize,
-    /// The size of all files that were still open when they were removed.
+    /// The total size of the files that were still open when they were removed.
     pinned_bytes: usize,
 }
 
@@ -51,7 +52,7 @@ const FORMER_MAX: usize = 16;
 const FORMER_BYTES_MAX: usize = 4 << 20;
 
 impl RamFiles {
-    /// Creates the files.
+    /// Creates an in-memory file system that contains `files`.
     ///
     /// If the user namespace does not map a file's owner or group, the file keeps the caller's
     /// owner and group. Its mode is still set.
@@ -72,7 +73,8 @@ impl RamFiles {
             .collect();
         let revisions = Mutex::new(Revisions { shown, former, ..Revisions::default() });
         let resumed = Self { root, revisions };
-        // Either of these may be missing.
+        // Remove the temporary symlink and the unfinished revision. Ignore errors, because they
+        // exist only if the previous process was interrupted.
         rustix::fs::unlinkat(&resumed.root, NEXT_SET, AtFlags::empty()).ok();
         resumed.remove(shown + 1).ok();
         Ok(resumed)
@@ -109,7 +111,8 @@ impl RamFiles {
         let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
         while revisions.former.len() > most || revisions.former.front().is_some_and(is_over) {
             let gone = revisions.former.pop_front();
-            // A missing revision uses no memory.
+            // Count the files that stay in memory because they are open. A revision that is already
+            // missing counts as zero.
             revisions.pinned_bytes +=
                 gone.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
         }
@@ -133,7 +136,7 @@ impl RamFiles {
         let revisions = self.revisions.lock();
         let former = revisions.former.iter().map(|(number, _)| *number);
         for number in former.chain([revisions.shown]) {
-            // A missing revision needs no truncation.
+            // Ignore errors, because the revision may already have been removed.
             self.truncate(number).ok();
         }
     }
@@ -203,7 +206,8 @@ fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match rustix::fs::openat(parent, name, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::ISDIR) => for_each_in(parent, name, truncate).map(drop),
-        // A reader holds a lease on the file, which could block this process for 45 seconds.
+        // A reader holds a lease on the file, so opening it could block this process for 45
+        // seconds. Remove the file instead.
         Err(Errno::WOULDBLOCK) => remove(parent, name).map(drop),
         opened => Ok(opened.map(drop)?),
     }
@@ -333,7 +337,7 @@ mod tests {
     fn is_skipped() -> bool {
         let is_root = rustix::process::geteuid().is_root();
         if !is_root {
-            // Written directly, because the harness hides what a passing test prints.
+            // Write to stderr directly, because the test harness hides the output of passing tests.
             let line = format!("SKIPPED: {}: needs root\n", std::thread::current().name().unwrap());
             io::Write::write_all(&mut io::stderr(), line.as_bytes()).unwrap();
         }
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn large_revisions_are_pruned_and_open_files_counted() {
+    fn pruned_files_count_as_used_memory_while_still_open() {
         if is_skipped() {
             return;
         }
@@ -372,7 +376,7 @@ mod tests {
             mode: 0o444,
             object: String::new(),
             version: 1,
-            blend: 0,
+            inputs_hash: 0,
             modified_ns: 0,
             content: std::sync::Arc::clone(&content),
         };

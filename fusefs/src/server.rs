@@ -1,7 +1,7 @@
 //! The FUSE server, which passes kernel requests to the tree and sends back the replies.
 //!
-//! Its only decision is whether a caller is inside the admitted PID namespace. It holds no lock
-//! while it reads `/proc`, reports to the audit, or replies.
+//! The only decision that the server makes itself is whether a caller is inside the task's PID
+//! namespace. It holds no lock while it reads `/proc`, records an open, or replies.
 
 mod gate;
 mod replies;
@@ -47,7 +47,8 @@ const SHORT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// Node IDs are never reused, so one generation is enough.
 const GENERATION: Generation = Generation(1);
 
-/// Keeps secrets out of the page cache, and avoids a flush request on each `close`.
+/// The flags for every opened file. They keep secrets out of the page cache, and avoid a flush
+/// request on each `close`.
 const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
 
 const BLOCK_BYTES: u32 = 4096;
@@ -86,7 +87,8 @@ impl Server {
         watches: Arc<Watches>,
         single_subtree: Option<SubtreeId>,
     ) -> Self {
-        // Avoid the handles of a previous process, whose descriptors may still be open.
+        // Start the handle numbers at a value derived from the PID, so that they do not collide
+        // with handles that a previous daemon issued and that may still be open.
         let first = (u64::from(std::process::id()) << 32) | 1;
         let (listings, handles_given) = (Mutex::default(), AtomicU64::new(first));
         Self { gate, handshake, watches, single_subtree, listings, handles_given }
@@ -96,7 +98,8 @@ impl Server {
         self.handles_given.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Translates the kernel's node ID to the tree's.
+    /// Translates the kernel's node ID to the ID that the tree uses. They differ only for the root
+    /// of a superblock that serves a single subtree.
     fn node(&self, ino: INodeNo) -> Ino {
         let top =
             self.single_subtree.filter(|_| ino.0 == ROOT.0).and_then(|id| self.gate.tree().top(id));
@@ -105,23 +108,25 @@ impl Server {
 
     /// Opens `..events`, or returns `None` if `ino` is a different node.
     fn watch(&self, request: &Request, ino: Ino) -> Option<Result<u64, FsError>> {
-        let news = self.gate.watch(Caller::of(request), ino)?;
-        Some(news.and_then(|news| {
+        let change_state = self.gate.watch(Caller::of(request), ino)?;
+        Some(change_state.and_then(|change_state| {
             let handle = self.fresh_handle();
-            let has_room = self.watches.open(handle, news.subtree, news.changes);
+            let has_room = self.watches.open(handle, change_state.subtree, change_state.changes);
             if has_room { Ok(handle) } else { Err(FsError::TooManyOpen) }
         }))
     }
 
     /// Returns the text for a read of `..events`, or `None` if `ino` is a different node.
     fn read_events(&self, ino: Ino, handle: u64, offset: u64) -> Option<Arc<str>> {
-        let (news, _) = self.gate.tree().change_count(ino)?;
+        let (change_state, _) = self.gate.tree().change_count(ino)?;
         let now = || {
             let tree = self.gate.tree();
-            let changes = tree.change_count(ino).map_or(news.changes, |(news, _)| news.changes);
-            (changes, tree.versions(news.subtree))
+            let changes = tree
+                .change_count(ino)
+                .map_or(change_state.changes, |(change_state, _)| change_state.changes);
+            (changes, tree.versions(change_state.subtree))
         };
-        Some(self.watches.read(handle, news.subtree, offset, now))
+        Some(self.watches.read(handle, change_state.subtree, offset, now))
     }
 
     fn find(&self, request: &Request, parent: Ino, name: &OsStr) -> Result<LookupResult, FsError> {
@@ -164,10 +169,10 @@ impl Filesystem for Server {
         self.handshake.offered.store(config.capabilities().bits(), Ordering::Relaxed);
         // All of these flags are optional. Older kernels cannot disable opening by file handle, but
         // such an open is an ordinary request and still goes through the access check.
-        let wishes = InitFlags::FUSE_NO_EXPORT_SUPPORT
+        let wanted_flags = InitFlags::FUSE_NO_EXPORT_SUPPORT
             | InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_HAS_RESEND;
-        let granted = config.capabilities() & wishes;
+        let granted = config.capabilities() & wanted_flags;
         config.add_capabilities(granted).map_err(|_| io::ErrorKind::Unsupported.into())
     }
 
@@ -231,8 +236,8 @@ impl Filesystem for Server {
             let part = text.as_bytes().get(from..until.min(text.len()));
             return reply.data(part.unwrap_or_default());
         }
-        // A read made for a caller includes a lock owner. A read that fills pages for a private
-        // mapping does not.
+        // An ordinary `read` call includes a lock owner. A read that fills the page cache for a
+        // private mapping does not.
         let is_for_pages = lock_owner.is_none();
         let part = self.gate.tree().read(Ino(ino.0), offset, size, is_for_pages);
         match part {
@@ -257,8 +262,8 @@ impl Filesystem for Server {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // Otherwise every `close` would wait for the daemon, even in a process that only inherited
-        // the file.
+        // Report flush as unsupported, so that the kernel stops sending it. Otherwise every `close`
+        // would wait for the daemon, even in a process that only inherited the descriptor.
         reply.error(errno(FsError::NotSupported));
     }
 
@@ -333,7 +338,8 @@ impl Filesystem for Server {
     }
 
     fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
-        // The kernel's default behavior is correct for a file without holes.
+        // Let the kernel handle seeks itself. Its default behavior is correct for a file without
+        // holes.
         reply.error(errno(FsError::NotSupported));
     }
 
@@ -353,10 +359,12 @@ impl Filesystem for Server {
             let report = |all: &[u64]| self.gate.waiting(all);
             self.watches.wait(handle.0, waiter.handle().0, report);
         }
-        let news = self.gate.tree().change_count(ino);
-        reply.poll(match news {
+        let change_state = self.gate.tree().change_count(ino);
+        reply.poll(match change_state {
             None => ALWAYS_READY,
-            Some((news, _)) if self.watches.has_changes(handle.0, news.changes) => READABLE,
+            Some((change_state, _)) if self.watches.has_changes(handle.0, change_state.changes) => {
+                READABLE
+            }
             Some(_) => PollEvents::empty(),
         });
     }

@@ -1,7 +1,8 @@
 //! The lifecycle of a FUSE superblock: starting it, publishing and changing subtrees, and stopping
 //! it.
 //!
-//! Nothing is attached here. [`FileSystem::tree_of`] returns detached mounts.
+//! This module does not attach any mounts. [`FileSystem::tree_of`] returns detached mounts for the
+//! caller to attach.
 
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -34,7 +35,7 @@ pub struct Options {
     pub threads: NonZeroUsize,
     /// The observer that is notified of every open.
     pub opens: Arc<dyn OpenObserver>,
-    /// Set if the superblock is dedicated to one task.
+    /// The owner, if the superblock is dedicated to one task.
     pub alone: Option<ExclusiveOwner>,
 }
 
@@ -129,17 +130,17 @@ impl FileSystem {
     /// Creates the superblock and starts serving it.
     pub fn start(options: Options) -> Result<Self, StartError> {
         let device = mount::open_device().map_err(StartError::Device)?;
-        let beside = device.try_clone().map_err(StartError::Device)?;
+        let device_copy = device.try_clone().map_err(StartError::Device)?;
         let owner = options.alone.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
         let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
         let parts = ServerParts::of(Tree::new(NodeIds::new(options.key)), &options);
         // `FUSE_INIT` is already queued on the device, so this does not block.
         let session = perform_handshake(parts.server(), device, options.threads)?;
         if !can_resend(parts.handshake.offered.load(Ordering::Relaxed)) {
-            serve_on_clone(&session, &beside).map_err(StartError::Device)?;
+            serve_on_clone(&session, &device_copy).map_err(StartError::Device)?;
         }
         let root = mount::detached(&context).map_err(StartError::Mount)?;
-        Self::serve(session, parts, beside, root, None)
+        Self::serve(session, parts, device_copy, root, None)
     }
 
     /// Takes over the file system of a process that has exited, using its saved descriptors.
@@ -155,7 +156,7 @@ impl FileSystem {
             if let Some(former) = former {
                 tree.publish(id, former)?;
                 tree.hold_open(id);
-                // The change can be ignored, because the kernel's cache is invalidated later.
+                // Discard the returned `Change`, because the kernel's cache is invalidated later.
                 tree.replace(id, files)?;
             } else {
                 tree.publish(id, files)?;
@@ -165,12 +166,13 @@ impl FileSystem {
             tree.hold_open(id);
         }
         let parts = ServerParts::of(tree, &options);
-        // The kernel sends `FUSE_INIT` only once, but the library requires a handshake, so fake
-        // one.
-        let (stand_in, kernel) = mount::fake_device(left.offered).map_err(StartError::Device)?;
-        let session = perform_handshake(parts.server(), stand_in, options.threads)?;
+        // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
+        // so perform it on a fake device.
+        let (fake, kernel) = mount::fake_device(left.offered).map_err(StartError::Device)?;
+        let session = perform_handshake(parts.server(), fake, options.threads)?;
         let switched = if can_resend(left.offered) {
-            // Do this before serving starts, or a request could be answered twice.
+            // Switch to the real device and ask the kernel to resend pending requests. This must
+            // happen before serving starts, or a request could be answered twice.
             replace_file(session.as_fd(), left.device.as_fd())
                 .and_then(|()| mount::notify(&left.device, mount::NOTIFY_RESEND, &[]))
         } else {
@@ -187,13 +189,14 @@ impl FileSystem {
     fn serve(
         session: Session<Server>,
         parts: ServerParts,
-        beside: OwnedFd,
+        device_copy: OwnedFd,
         root: OwnedFd,
         namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
         let ServerParts { gate, pending, handshake, watches, alone } = parts;
-        let kernel =
-            Arc::new(KernelNotifier::new(session.notifier(), beside).map_err(StartError::Thread)?);
+        let kernel = Arc::new(
+            KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
+        );
         handshake.forgets_names.store(kernel.forget_names().is_ok(), Ordering::Relaxed);
         let session = session.spawn().map_err(StartError::Thread)?;
         let abort_handle = Arc::new(AbortHandle::of(&root));
@@ -215,8 +218,8 @@ impl FileSystem {
         })
     }
 
-    /// Publishes a new subtree. Its files cannot be opened until a task is admitted. The ID of a
-    /// withdrawn subtree must not be reused.
+    /// Publishes a new subtree. Its files cannot be opened until [`FileSystem::admit`] is called.
+    /// The ID of a withdrawn subtree must not be reused.
     pub fn publish(&self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         self.gate.tree_mut().publish(id, files)
     }
@@ -291,7 +294,7 @@ impl FileSystem {
     }
 
     /// Returns the mount namespace that holds the root of a shared file system. The next process
-    /// needs it to hand out mounts.
+    /// needs it to create mounts of subtrees.
     pub fn namespace(&self) -> Option<BorrowedFd<'_>> {
         self.shared.as_ref().map(|(namespace, _)| namespace.as_fd())
     }
@@ -325,8 +328,8 @@ impl FileSystem {
 
     fn apply_change(&self, of: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
         let change = change(&mut self.gate.tree_mut());
-        // The lock must be released by now, because the kernel may send a request before it accepts
-        // the notification.
+        // The tree's lock must be released by now, because the kernel may need a reply to another
+        // request before it can process the notification.
         self.notify_change(&change, of);
     }
 
@@ -367,7 +370,6 @@ impl ServerParts {
     }
 }
 
-/// Performs the FUSE handshake.
 fn perform_handshake(
     server: Server,
     device: OwnedFd,
@@ -387,7 +389,7 @@ fn serve_on_clone(session: &Session<Server>, device: &OwnedFd) -> io::Result<()>
     replace_file(session.as_fd(), mount::clone_device(device)?.as_fd())
 }
 
-/// Prepares a shared file system for handing out mounts of its subtrees.
+/// Prepares a shared file system for creating mounts of its subtrees.
 fn share(root: &OwnedFd, inherited: Option<OwnedFd>) -> Result<(OwnedFd, Opener), StartError> {
     let namespace = inherited.map_or_else(|| mount::anchor(root), Ok).map_err(StartError::Mount)?;
     let opener = Opener::start(root, &namespace).map_err(StartError::Thread)?;

@@ -1,8 +1,8 @@
 //! The file tree, which tracks the files in each subtree, their versions, and what open descriptors
 //! may still read.
 //!
-//! It only answers queries about node IDs, and uses no system calls, threads or clocks. Callers are
-//! identified before a query gets here.
+//! The tree only answers queries about node IDs, and uses no system calls, threads or clocks. The
+//! server identifies the caller before it queries the tree.
 
 mod change;
 mod listing;
@@ -29,8 +29,9 @@ pub(crate) use listing::Listing;
 /// about as much kernel memory as a descriptor.
 pub const SUBTREE_FILES_MAX: usize = 10_000;
 
-/// The limit on old versions that a subtree keeps in locked memory for open descriptors, not
-/// counting those superseded by the last change. It fits eight secrets of the maximum size.
+/// The maximum total size of the old versions that a subtree keeps in locked memory for open
+/// descriptors. Versions superseded by the latest change do not count. The limit is enough for
+/// eight secrets of the maximum size.
 const OLD_BYTES_MAX: u64 = 4 << 20;
 
 /// Returns the memory used by a file of this size, rounded up to at least one whole page.
@@ -59,9 +60,9 @@ pub struct File {
     pub object: String,
     /// The secret's version. The contents of a version never change.
     pub version: u64,
-    /// A number that identifies any other inputs to the contents. It must differ whenever the same
-    /// version produces different bytes.
-    pub blend: u64,
+    /// A hash of any other inputs to the contents, such as the secrets that a template includes. It
+    /// must differ whenever the same version produces different bytes.
+    pub inputs_hash: u64,
     /// The version's creation time, in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
     /// The file's contents.
@@ -126,7 +127,8 @@ pub(crate) enum FsError {
 pub(crate) struct Attributes {
     pub(crate) ino: Ino,
     pub(crate) is_directory: bool,
-    /// Programs such as `find` rely on this count.
+    /// The number of subdirectories, which determines the link count. Programs such as `find` rely
+    /// on it.
     pub(crate) subdirectories: u32,
     pub(crate) size: u64,
     pub(crate) mode: u32,
@@ -208,7 +210,8 @@ struct Subtree {
     admitted: Option<AccessScope>,
     /// All leaves in the subtree, including those kept only for an open descriptor.
     leaves: BTreeSet<Ino>,
-    /// Cached until the next change, so that a task cannot slow others down with repeated requests.
+    /// The summary is cached until the next change, so that a task cannot slow other tasks down by
+    /// requesting it repeatedly.
     summary: OnceLock<Summary>,
 }
 
@@ -231,7 +234,7 @@ struct Directory {
     modified_ns: i64,
 }
 
-/// One version of a secret at one path.
+/// A file node, which holds one version of a secret at one path.
 struct Leaf {
     subtree: SubtreeId,
     identity: LeafIdentity,
@@ -252,7 +255,7 @@ struct LeafIdentity {
     name: FileName,
     object: String,
     version: u64,
-    blend: u64,
+    inputs_hash: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -264,8 +267,8 @@ enum LeafLocation {
 enum LeafState {
     /// The file can be opened.
     Current(Arc<Guarded>),
-    /// The file is readable only through descriptors that are already open. Includes the number of
-    /// the change that superseded it.
+    /// The file is readable only through descriptors that are already open. The second field is the
+    /// subtree's change count at the time the file was superseded.
     Superseded(Arc<Guarded>, u64),
     /// The file is unreadable. The node is kept so that its ID is not reused while descriptors are
     /// open.
@@ -397,8 +400,8 @@ impl Tree {
         }
     }
 
-    /// Returns a directory's entries and the processes allowed to list them. The hidden root lists
-    /// as empty.
+    /// Returns a directory's entries and the processes allowed to list them. The hidden root's
+    /// listing is always empty.
     pub(crate) fn listing(&self, ino: Ino) -> Result<(Arc<Listing>, Option<AccessScope>), FsError> {
         if ino == ROOT {
             return Ok((Arc::default(), None));
@@ -492,8 +495,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Treats every file in a subtree as open for as long as it is published, because opens from
-    /// before this tree was built are unknown.
+    /// Treats every file in a subtree as open for as long as it is published. This is used after a
+    /// restart, when the tree cannot know which files were opened under the previous daemon.
     pub(crate) fn hold_open(&mut self, id: SubtreeId) {
         let leaves = self.subtrees.get(&id).map(|subtree| &subtree.leaves);
         for ino in leaves.into_iter().flatten() {

@@ -7,14 +7,15 @@ use zeroize::Zeroizing;
 
 const PREFIX: &str = "coffer_";
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// Provides 178 bits of entropy.
+/// The number of random characters in a token. Together they provide 178 bits of entropy.
 const RANDOM_DIGITS: usize = 30;
 const CHECK_DIGITS: usize = 6;
 const TOKEN_BYTES: usize = 43;
-/// Four random bytes per digit, which makes the modulo bias negligible.
+/// The number of random bytes needed for a token. Using four bytes per character makes the modulo
+/// bias negligible.
 pub const ENTROPY_BYTES: usize = 120;
 
-/// An access token. It deliberately implements no `Debug`, `Clone` or comparison.
+/// An access token. It deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub struct AccessToken(Zeroizing<String>);
 
 /// An error from parsing a token. The message never includes the input.

@@ -108,7 +108,6 @@ impl PublicKeyData for AuthorityKey {
     }
 }
 
-/// The hash function used in a signature.
 #[derive(Clone, Copy)]
 pub(crate) enum Hash {
     Sha256,
@@ -123,8 +122,8 @@ pub(crate) enum SignatureScheme {
     Rsa(Hash),
 }
 
-/// The DER encoding of ecdsa-with-SHA256 and ecdsa-with-SHA384, minus the last byte. Neither has
-/// parameters.
+/// The DER encoding of ecdsa-with-SHA256 and ecdsa-with-SHA384, without the last byte, which is
+/// where they differ. Neither algorithm has parameters.
 const ECDSA_WITH: [u8; 11] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03];
 /// The DER prefix shared by sha256WithRSAEncryption and its variants. It omits the last OID byte
 /// and the parameters.
@@ -164,8 +163,8 @@ impl SignatureScheme {
     }
 
     /// Returns whether `whole` contains exactly the signed data, the algorithm and the signature,
-    /// all canonically encoded. The parser is lenient about the last two, and the signature does
-    /// not cover them.
+    /// all canonically encoded. The parser accepts other encodings of the algorithm and the
+    /// signature, and neither field is signed.
     pub(crate) fn is_canonical(self, whole: &[u8], signed: &[u8], signature: &[u8]) -> bool {
         // Add one for the bit string's unused-bits byte.
         let length = u16::try_from(signature.len()).ok().and_then(|bytes| bytes.checked_add(1));

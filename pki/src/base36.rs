@@ -22,7 +22,7 @@ pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
         let digit = DIGITS.iter().position(|known| *known == byte)?;
         let mut carry = u16::try_from(digit).ok()?;
         for place in number.iter_mut().rev() {
-            // At most 255 * 36 + 255.
+            // The value is at most 255 * 36 + 255, so it cannot overflow.
             let value = u16::from(*place).wrapping_mul(36).wrapping_add(carry);
             *place = u8::try_from(value & 0xff).ok()?;
             carry = value.wrapping_shr(8);
@@ -34,7 +34,7 @@ pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(number)
 }
 
-/// Divides in place by 36 and returns the remainder.
+/// Divides a big-endian number by 36 in place, and returns the remainder.
 fn divide(number: &mut [u8]) -> u8 {
     let mut rest = 0_u16;
     for byte in number {

@@ -32,7 +32,7 @@ pub enum CertificateError {
     #[error("certificate has an unsupported extension")]
     Extension,
     #[error("certificate is not allowed to sign other certificates")]
-    NoAuthority,
+    NotCa,
 }
 
 /// An error for a certificate that is expired or not yet valid.
@@ -112,7 +112,7 @@ impl<'a> Certificate<'a> {
         if may_sign && root.is_authority() == Some(true) {
             Ok(root)
         } else {
-            Err(CertificateError::NoAuthority)
+            Err(CertificateError::NotCa)
         }
     }
 

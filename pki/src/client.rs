@@ -13,7 +13,8 @@ use crate::identity::Claim;
 use crate::profile::SERIAL_BYTES;
 use crate::public::KeyDigest;
 
-/// The number of characters kept from a name, which matches the limit for a common name.
+/// The length, in characters, to which names are truncated. It matches the X.509 limit for a common
+/// name.
 pub const NAME_CHARS_MAX: usize = 64;
 
 /// The subject of a client certificate, for display and auditing. The text comes from another CA
@@ -69,9 +70,10 @@ pub struct ClientCertificate {
     pub key: KeyDigest,
     /// The last second of validity, as a Unix timestamp.
     pub not_after_secs: u64,
-    /// Whether it has an extended key usage. Without one, it could be a server certificate.
+    /// Whether the certificate has an extended key usage. Without one, it could be a server
+    /// certificate.
     pub has_purpose: bool,
-    /// Whether it is a node certificate from any cluster.
+    /// Whether this is a node certificate, from this or any other cluster.
     pub is_of_node: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Certificate revocation lists (CRLs), signed by the root CA.
 //!
-//! Cluster nodes rely on node records instead. The CRL is for external systems that trust the
-//! cluster's root CA.
+//! The cluster does not use the CRL itself, because it checks certificates against node records.
+//! The CRL is for external systems that trust the cluster's root CA.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use rcgen::{
 use crate::certificate::{Certificate, CertificateError};
 use crate::key::SigningKey;
 use crate::pem::{PemError, pem_to_der};
-use crate::profile::LAST_MOMENT_SECS;
+use crate::profile::TIMESTAMP_SECS_MAX;
 
 /// How long a CRL is valid. Clients must fetch a new one before it expires.
 pub const CRL_LIFETIME_SECS: u64 = 7 * 24 * 3_600;
@@ -35,7 +35,6 @@ pub struct CrlPlan<'a> {
     pub revoked: &'a [CrlEntry<'a>],
 }
 
-/// An error from issuing a CRL.
 #[derive(Debug, thiserror::Error)]
 pub enum CrlError {
     #[error("root certificate is not valid PEM")]
@@ -72,7 +71,7 @@ pub fn issue_crl(
         reason = "the timestamp is clamped before the addition"
     )]
     let moment = |secs: u64| {
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
     };
     let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
         serial_number: SerialNumber::from_slice(revoked.serial),

@@ -1,5 +1,5 @@
-//! Cross certificates. Each root CA is signed by the other, so that a peer that trusts either one
-//! accepts certificates issued by both.
+//! Cross certificates. During a rotation, the old and new root CAs sign each other, so that a peer
+//! that trusts either one accepts certificates issued by both.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa, Issuer,
@@ -24,7 +24,6 @@ pub struct CrossPlan<'a> {
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// An error from cross-signing a root certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CrossError {
     #[error("root certificate is not valid PEM")]
@@ -67,7 +66,8 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     if subject.key == issuer.key {
         return Err(CrossError::SameKey);
     }
-    // A verifier building a certificate path could not tell the two apart.
+    // If the two roots had the same subject, a verifier could not tell them apart when building a
+    // certificate path.
     if subject.parsed.subject().as_raw() == issuer.parsed.subject().as_raw() {
         return Err(CrossError::SameName);
     }
@@ -79,7 +79,8 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
     let made = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
-    // rcgen decodes and re-encodes names, which is lossy for some of them.
+    // Check that the names are unchanged. rcgen decodes and re-encodes them, which alters some
+    // names.
     let cross = Certificate::read_authority(made.der()).map_err(|_| CrossError::Name)?;
     let is_same = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
     if is_same && cross.names_issuer(&issuer) { Ok(made.pem()) } else { Err(CrossError::Name) }

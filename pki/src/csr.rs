@@ -15,7 +15,7 @@ pub const CSR_BYTES_MAX: usize = 4_096;
 
 const KIND: &str = "CERTIFICATE REQUEST";
 
-/// An error from validating a CSR.
+/// The reason that a CSR was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
     #[error("certificate request is {bytes} bytes long; the limit is {CSR_BYTES_MAX}")]
@@ -34,7 +34,6 @@ pub enum CsrError {
     Signature,
 }
 
-/// An error from creating a CSR.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create the certificate request")]
 pub struct CreateCsrError(#[source] rcgen::Error);
@@ -82,7 +81,7 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
     };
     let about = &request.certification_request_info;
     let signature = &request.signature_value;
-    // The parser's version 0 is PKCS #10's version 1.
+    // PKCS #10 version 1 is encoded as 0.
     if !rest.is_empty() || about.version.0 != 0 || signature.unused_bits != 0 {
         return Err(CsrError::Malformed);
     }
@@ -91,7 +90,7 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
     if !scheme.is_canonical(der, about.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
-    // This also rejects points that are not on the curve.
+    // Verifying the signature also rejects keys that are not on the curve.
     let is_signed = AuthorityKey::from(key).signed(scheme, about.raw, &signature.data);
     if is_signed { Ok(key) } else { Err(CsrError::Signature) }
 }

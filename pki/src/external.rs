@@ -21,8 +21,9 @@ use crate::renewal;
 /// The maximum response size, which matches Swarm's limit.
 pub const RESPONSE_BYTES_MAX: usize = 256 * 1_024;
 
-/// The minimum remaining validity of a new certificate. A CA may backdate less than we do, and
-/// renewal can be due as early as one hour after validity starts.
+/// The minimum remaining validity of a new certificate. We assume that certificates are backdated
+/// by an hour. An external CA may backdate less, so the certificate needs this margin to be renewed
+/// in time.
 const LEFT_MIN_SECS: u64 = 2 * 3_600;
 /// The maximum remaining validity, ten years like our own roots. A longer-lived certificate would
 /// never be renewed.
@@ -49,7 +50,7 @@ pub struct RequestedIdentity<'a> {
     pub role: Role,
 }
 
-/// An error from validating an external CA's response.
+/// The reason that an external CA's response was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaResponseError {
     #[error("invalid CFSSL response: expected JSON with 'success' and 'result' fields")]
@@ -214,8 +215,8 @@ fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, CaResponseError> {
     only(certificate.ok_or(CaResponseError::Form)?)
 }
 
-/// Returns whether the certificate has all the names that peers use to reach the node. Chain
-/// verification accepts a subset, so this needs its own check.
+/// Returns whether the certificate has all the names that peers use to reach the node. This needs a
+/// separate check, because chain verification accepts a certificate with only some of them.
 fn has_names(der: &[u8], expected: &[&str]) -> bool {
     let Ok(leaf) = Certificate::read(der) else { return false };
     let Ok(Some(names)) = leaf.parsed.subject_alternative_name() else { return false };

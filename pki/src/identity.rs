@@ -18,8 +18,8 @@ pub use crate::certificate::{CERTIFICATE_BYTES_MAX, CertificateError};
 pub use crate::pem::pem_to_der;
 pub use crate::profile::Role;
 
-/// The maximum length of a peer's chain, which holds its own certificate and any cross certificates
-/// from CA rotation.
+/// The maximum number of certificates in a peer's chain: its own certificate, plus any cross
+/// certificates from root CA rotations.
 pub const CHAIN_MAX: usize = 4;
 /// The maximum number of roots in a bundle. A rotation needs two.
 pub const ROOTS_MAX: usize = 3;
@@ -40,16 +40,16 @@ pub struct Claim {
     pub not_after_secs: u64,
 }
 
-/// An error from verifying a node's certificate.
+/// The reason that a node's certificate was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error("cannot parse the node's certificate")]
     Certificate(#[source] CertificateError),
-    #[error("expected exactly one O, OU and CN in the subject, and nothing else")]
+    #[error("certificate's subject must have exactly one O, OU and CN, and nothing else")]
     Subject,
-    #[error("expected IDs of 1 to 63 lowercase letters and digits in the subject")]
+    #[error("certificate's cluster and node IDs must be 1 to 63 lowercase letters and digits")]
     Id,
-    #[error("expected the organizational unit of a manager or a worker")]
+    #[error("certificate's organizational unit must be swarm-manager or swarm-worker")]
     Role,
     #[error("certificate's basic constraints must be CA:FALSE")]
     Authority,
@@ -61,11 +61,11 @@ pub enum IdentityError {
     Purpose,
     #[error("certificate's alternative names do not match its subject")]
     Names,
-    #[error("expected 1 to {CHAIN_MAX} certificates, found {count}")]
+    #[error("expected 1 to {CHAIN_MAX} certificates in the chain, found {count}")]
     Chain { count: usize },
     #[error("root bundle is not valid PEM")]
     RootPem(#[source] PemError),
-    #[error("expected 1 to {ROOTS_MAX} roots, found {count}")]
+    #[error("expected 1 to {ROOTS_MAX} root certificates, found {count}")]
     RootCount { count: usize },
     #[error("root certificate cannot be used")]
     Root(#[source] CertificateError),
@@ -240,8 +240,9 @@ fn require_uses(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
     }
 }
 
-/// Checks that every alternative name belongs to this subject. The OU must be among them, because
-/// peers connect by that name. At most one may be a URI, which must be the node's SPIFFE ID.
+/// Checks that every alternative name belongs to this subject. The names must include the OU,
+/// because peers connect by that name. At most one name may be a URI, which must be the node's
+/// SPIFFE ID.
 fn require_names(
     leaf: &Certificate<'_>,
     cluster: &str,

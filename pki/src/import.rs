@@ -23,7 +23,7 @@ use crate::profile::{Role, SERIAL_BYTES};
 /// The minimum remaining validity of an imported root. It is one year, as in Swarm.
 pub const ROOT_LEFT_MIN_SECS: u64 = 365 * 24 * 3_600;
 
-/// An error from importing a root CA. The messages match Swarm's where Swarm has one.
+/// The reason that a root CA cannot be imported. The messages match Swarm's where Swarm has one.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     #[error("the desired CA certificate is not valid PEM")]
@@ -47,7 +47,7 @@ pub enum ImportError {
     #[error(
         "the desired CA certificate is not marked as a CA: set its basic constraints to CA:TRUE"
     )]
-    NoAuthority,
+    NotCa,
     #[error(
         "the desired CA certificate has a path length constraint of {most}: remove it so that roots can cross-sign each other"
     )]
@@ -227,14 +227,15 @@ fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
         }
     }
     match (is_authority, may_sign) {
-        (false, _) => Err(ImportError::NoAuthority),
+        (false, _) => Err(ImportError::NotCa),
         (true, false) => Err(ImportError::NoSigning),
         (true, true) => Ok(()),
     }
 }
 
-/// Requires a subject with unique, single-valued attributes. Encoders drop parts of other names,
-/// which would make every certificate from this root fail verification.
+/// Requires a subject with unique, single-valued attributes. Any other subject would lose
+/// attributes when it is re-encoded as an issuer name, so every certificate from this root would
+/// fail verification.
 fn require_name(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     let mut kinds = Vec::new();
     for part in root.subject().iter() {

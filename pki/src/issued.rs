@@ -23,7 +23,6 @@ const VERSION: u8 = 1;
 pub struct Digest(pub [u8; DIGEST_BYTES]);
 
 impl Digest {
-    /// Hashes `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self::finished(digest::digest(&SHA256, bytes))
     }
@@ -111,7 +110,7 @@ pub struct Record {
     pub chain: Digest,
 }
 
-/// An error from verifying the hash chain.
+/// A sign that the issuance log is incomplete or was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     #[error("certificate {number} is missing from the issuance log")]

@@ -1,6 +1,6 @@
 //! Verifies JWTs (RFC 7519) from CI pipelines and users. Only RS256 and ES256 are implemented, so a
-//! public key can never be mistaken for a shared secret. References in the header are never
-//! followed.
+//! public key can never be mistaken for a shared secret. Keys and key URLs in a token's header are
+//! ignored.
 
 mod json;
 mod keys;
@@ -44,14 +44,12 @@ pub struct ExpectedClaims<'a> {
 /// The verified claims of a JWT.
 pub struct Claims<'a>(&'a Map<String, Value>);
 
-/// An error from verifying a JWT. The messages never quote the token.
+/// The reason that a JWT was rejected. The messages never quote the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     #[error("the JWT is larger than {JWT_BYTES_MAX} bytes")]
     TooLarge,
-    #[error(
-        "this is not a JWT: expected three base64url parts, with no duplicate keys in the JSON"
-    )]
+    #[error("invalid JWT: expected three base64url parts, with no duplicate keys in the JSON")]
     Malformed,
     #[error("the JWT has an unsupported 'crit' or 'zip' header")]
     Extension,
@@ -65,7 +63,7 @@ pub enum JwtError {
     Signature,
     #[error("the JWT is from another issuer")]
     Issuer,
-    #[error("the JWT is for another audience: ask its issuer for one with the audience {0}")]
+    #[error("the JWT is for another audience: request one with the audience {0}")]
     Audience(String),
     #[error("the JWT has several audiences: request one whose only audience is {0}")]
     Party(String),
@@ -184,7 +182,8 @@ impl<'a> Claims<'a> {
         if !self.texts("aud").any(|one| one == audience) {
             return Err(JwtError::Audience(audience.to_owned()));
         }
-        // Any of the other audiences could replay the token here.
+        // A token with several audiences must name us as its authorized party (`azp`). Otherwise,
+        // any of the other audiences could replay it here.
         if self.list("aud").len() > 1 && !self.has_value("azp", audience) {
             return Err(JwtError::Party(audience.to_owned()));
         }
@@ -236,7 +235,7 @@ pub fn discovered(document: &[u8], issuer: &str, field: &str) -> Result<String, 
     }
 }
 
-/// An error from parsing a discovery document.
+/// The reason that an OpenID Connect discovery document was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
     #[error("the response is not an OpenID configuration")]

@@ -21,7 +21,7 @@ use crate::public::PublicKey;
 #[error("cannot generate or parse the signing key")]
 pub struct KeyError;
 
-/// A private key. It deliberately implements no `Debug`, `Clone` or comparison.
+/// A private key. It deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub struct SigningKey<'r> {
     pair: Pair,
     random: &'r dyn SecureRandom,
@@ -87,7 +87,8 @@ impl<'r> SigningKey<'r> {
         }
     }
 
-    /// Returns the public key in the form used for CAs.
+    /// Returns the public key as an `AuthorityKey`, which supports every key type that a CA may
+    /// use.
     pub(crate) fn authority_key(&self) -> AuthorityKey {
         match &self.pair {
             Pair::P256(_) => AuthorityKey::P256(self.public_key()),

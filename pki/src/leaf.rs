@@ -1,4 +1,4 @@
-//! The node certificate profile, and issuing node certificates.
+//! Defines the contents of node certificates, and issues them.
 //!
 //! A node's identity comes from its record. Only the public key is taken from its CSR.
 
@@ -17,10 +17,10 @@ use crate::public::PublicKey;
 pub use crate::certificate::CertificateError;
 pub use crate::profile::{Role, SERIAL_BYTES};
 
-/// 90 days, as in Swarm.
+/// The default lifetime of a node certificate, which is 90 days, as in Swarm.
 pub const LIFETIME_DEFAULT_SECS: u64 = 90 * 24 * 3_600;
-/// One hour, as in Swarm. A shorter-lived certificate could not be renewed in time after a brief
-/// outage.
+/// The minimum lifetime of a node certificate, which is one hour, as in Swarm. A shorter-lived
+/// certificate could not be renewed in time after a brief outage.
 pub const LIFETIME_MIN_SECS: u64 = 3_600;
 
 /// The contents of a node certificate, except for its key.
@@ -38,7 +38,6 @@ pub struct LeafPlan<'a> {
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// An error from issuing a node certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum LeafError {
     #[error("cluster and node IDs must be 1 to 63 lowercase letters and digits")]
@@ -58,7 +57,7 @@ pub enum LeafError {
     #[error("signing key does not match the root certificate")]
     RootKey,
     #[error("a node cannot use the same key as the root CA")]
-    KeyIsRoots,
+    SameKeyAsRoot,
     #[error("root certificate's subject cannot be re-encoded exactly")]
     IssuerName,
     #[error("cannot create the certificate")]
@@ -88,7 +87,7 @@ pub fn issue_leaf(
         return Err(LeafError::RootKey);
     }
     if root.key == AuthorityKey::from(*public) {
-        return Err(LeafError::KeyIsRoots);
+        return Err(LeafError::SameKeyAsRoot);
     }
 
     let end_secs = plan.now_secs.saturating_add(plan.lifetime_secs).min(root.not_after_secs);
@@ -96,7 +95,8 @@ pub fn issue_leaf(
     let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
     let issuer = issuer.map_err(LeafError::Make)?;
     let made = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
-    // rcgen decodes and re-encodes names, which is lossy for some of them.
+    // Check that the issuer name still matches the root. rcgen decodes and re-encodes it, which
+    // alters some names.
     let leaf = Certificate::read(made.der()).ok().filter(|leaf| leaf.names_issuer(&root));
     leaf.ok_or(LeafError::IssuerName)?;
     Ok(made.pem())

@@ -1,5 +1,5 @@
-//! User logins, including invitation URLs, the message signed by an SSH key, and the certificates
-//! for both sides.
+//! User logins: invitation URLs, the message that an SSH key signs, and the TLS certificates of
+//! managers and sessions.
 //!
 //! Managers authenticate with certificates from the API root, which signs nothing else. A session's
 //! certificate is self-signed, because only its key matters.
@@ -25,11 +25,11 @@ pub const SERVER_NAME: &str = "coffer-api";
 pub const SSH_NAMESPACE: &str = "coffer-login";
 
 const SCHEME: &str = "coffer://";
-/// The prefix of the API root's name, followed by the cluster ID.
+/// The prefix of the API root's name. The rest of the name is the cluster ID.
 const ROOT_NAME: &str = "Coffer API Root ";
 const ROOT_LIFETIME_SECS: u64 = 20 * 365 * 24 * 3_600;
-/// The lifetime of manager and session certificates. Managers renew theirs well in advance, and a
-/// session's actual expiry comes from its record.
+/// The lifetime of manager and session certificates. Managers renew their certificates well before
+/// they expire. A session expires according to its record in the cluster, not its certificate.
 pub const LIFETIME_SECS: u64 = 7 * 24 * 3_600;
 
 /// The argument to `coffer login`. It has the form `coffer://HOST:PORT/ROOT`, followed by `/CODE`
@@ -44,7 +44,7 @@ pub struct LoginLine {
 /// code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected the whole line that 'coffer access invite' printed, as in coffer://HOST:PORT/DIGEST/CODE"
+    "invalid login URL: expected the whole line that 'coffer access invite' printed, such as coffer://HOST:PORT/DIGEST/CODE"
 )]
 pub struct LoginLineError;
 
@@ -88,7 +88,7 @@ pub fn code_text(code: &TokenSecret) -> Zeroizing<String> {
     Zeroizing::new(base36::format(code.expose(), SECRET_DIGITS))
 }
 
-/// Parses an invitation code.
+/// Parses the output of `code_text`. Returns `None` if the text is malformed.
 pub fn parse_code(text: &str) -> Option<TokenSecret> {
     base36::parse(text).filter(|_| text.len() == SECRET_DIGITS).map(TokenSecret::new)
 }
@@ -121,7 +121,6 @@ pub struct IssueParams {
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// An error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create the certificate")]
 pub struct IssueError(#[from] rcgen::Error);

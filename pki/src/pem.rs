@@ -7,12 +7,12 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 /// An error from parsing PEM. It reports the line number, but never the line's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    #[error("line {line}: expected a BEGIN line of the right type")]
+    #[error("line {line}: expected a PEM BEGIN line with the correct label")]
     Outside { line: usize },
-    #[error("line {line}: expected base64 without headers")]
+    #[error("line {line}: invalid base64 (PEM headers are not supported)")]
     Base64 { line: usize },
     #[error("the last PEM block has no END line")]
-    Unended,
+    MissingEnd,
     #[error("no PEM block found")]
     Empty,
 }
@@ -52,13 +52,13 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
         };
     }
     match (open, bodies.is_empty()) {
-        (Some(_), _) => Err(PemError::Unended),
+        (Some(_), _) => Err(PemError::MissingEnd),
         (None, true) => Err(PemError::Empty),
         (None, false) => Ok(bodies),
     }
 }
 
-/// Writes one block.
+/// Encodes DER bytes as one PEM block with the label `kind`.
 pub(crate) fn format(kind: &str, der: &[u8]) -> String {
     let digits: Vec<char> = STANDARD.encode(der).chars().collect();
     let lines: String = digits.chunks(LINE).flat_map(|line| line.iter().chain(&['\n'])).collect();
@@ -69,7 +69,7 @@ fn is_base64(line: &str) -> bool {
     line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
 }
 
-/// Accepts only canonical base64: padded, with zero in the unused bits.
+/// Decodes base64, accepting only the canonical encoding: padded, with zero in the unused bits.
 pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
     STANDARD.decode(digits).ok()
 }
@@ -122,7 +122,7 @@ mod tests {
             (format!(" {}", block("AAEC")), outside(1)),
             (block("AAEC").replace("CERTIFICATE", "PRIVATE KEY"), outside(1)),
             (block("AAEC").replace("END CERT", "END A CERT"), base64(3)),
-            ("-----BEGIN CERTIFICATE-----\nAAEC\n".to_owned(), Err(PemError::Unended)),
+            ("-----BEGIN CERTIFICATE-----\nAAEC\n".to_owned(), Err(PemError::MissingEnd)),
             (block("Proc-Type: 4,ENCRYPTED\n\nAAEC"), base64(2)),
             (block("AAEC "), base64(2)),
             (block("AAE"), base64(3)),

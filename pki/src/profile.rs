@@ -3,15 +3,15 @@
 use rcgen::{CertificateParams, SerialNumber};
 use std::time::Duration;
 
-/// The length of a serial number.
+/// The length of the serial numbers that we issue, which is the maximum that RFC 5280 allows.
 pub const SERIAL_BYTES: usize = 20;
 /// How far certificates are backdated, to allow for slow clocks on other nodes.
 pub(crate) const BACKDATE_SECS: u64 = 3_600;
 /// The end of the year 9999, which is the latest time that a certificate can express.
-pub(crate) const LAST_MOMENT_SECS: u64 = 253_402_300_799;
-/// An ID must fit in one DNS label.
+pub(crate) const TIMESTAMP_SECS_MAX: u64 = 253_402_300_799;
+/// The maximum length of a cluster or node ID, which must fit in one DNS label.
 const ID_BYTES_MAX: usize = 63;
-/// The server name that managers use for certificate requests.
+/// The server name that a node expects when it requests a certificate from a manager.
 const AUTHORITY_NAME: &str = "swarm-ca";
 
 /// The role stated in a node's certificate. The node's record determines its actual permissions.
@@ -30,7 +30,7 @@ impl Role {
         }
     }
 
-    /// Parses an organizational unit.
+    /// Returns the role that an organizational unit stands for.
     pub fn parse(ou: &str) -> Option<Self> {
         [Self::Worker, Self::Manager].into_iter().find(|role| role.ou() == ou)
     }
@@ -73,7 +73,7 @@ pub(crate) fn set_serial_and_validity(
         reason = "the timestamp is clamped before the addition"
     )]
     let from = |secs: u64| {
-        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
+        rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
     };
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.not_before = from(not_before_secs);

@@ -3,11 +3,13 @@
 use crate::identity::Claim;
 
 /// Returns a renewal time between 50% and 80% of the way from issuance to expiry. The random `draw`
-/// picks the point, so that nodes that joined together do not all renew together. Backdating is
-/// excluded, or short-lived certificates would be due immediately.
+/// picks the point, so that nodes that joined together do not all renew together. The backdated
+/// part of the validity period does not count, because short-lived certificates would otherwise be
+/// due immediately.
 pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
     let lifetime = u128::from(not_after_secs.saturating_sub(issued_secs));
-    // The fraction in tenths (5 to 8), scaled by 2^32. It is below 2^35, so nothing overflows.
+    // The fraction of the lifetime to wait, in tenths (5 to 8) and scaled by 2^32. It is below
+    // 2^35, so nothing overflows.
     let tenths = (5_u128 << 32).saturating_add(u128::from(draw).saturating_mul(3));
     let after = lifetime.saturating_mul(tenths).wrapping_shr(32).wrapping_div(10);
     issued_secs.saturating_add(u64::try_from(after).unwrap_or(u64::MAX))

@@ -29,7 +29,7 @@ fn message(cluster: &str, node: &str, to: KeyDigest) -> Vec<u8> {
 }
 
 impl Rollover {
-    /// Signs with the old key.
+    /// Creates a rollover to the key `to`, signed with the node's old key.
     pub fn sign(
         old: &SigningKey<'_>,
         (cluster, node): (&str, &str),

@@ -1,4 +1,4 @@
-//! The root CA certificate profile, and issuing root certificates.
+//! Defines the contents of root CA certificates, and issues them.
 //!
 //! Each generation has a unique subject and no path length constraint. Otherwise, several verifiers
 //! would reject the chains used in a later rotation.
@@ -18,7 +18,7 @@ use crate::public::KeyDigest;
 
 pub use crate::profile::SERIAL_BYTES;
 
-/// Ten years, in seconds.
+/// The lifetime of a root certificate, which is ten years.
 const LIFETIME_SECS: u64 = 3_650 * 24 * 3_600;
 
 /// The contents of a root certificate, except for its key.
@@ -33,7 +33,6 @@ pub struct RootPlan<'a> {
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// An error from issuing a root certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create the root certificate")]
 pub struct RootError(#[source] rcgen::Error);

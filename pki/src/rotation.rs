@@ -42,7 +42,8 @@ pub enum RotationMode {
 /// A rotation in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// Increases with each rotation. Nodes include it in their acknowledgments.
+    /// The rotation's ID, which increases with each rotation. Nodes include it in their
+    /// acknowledgments.
     pub id: u64,
     /// The root that signed before the rotation.
     pub from: Generation,
@@ -81,14 +82,15 @@ pub struct NodeProgress {
     pub issuer: Generation,
     /// When the node was asked to renew.
     pub asked_secs: Option<u64>,
-    /// The highest acknowledgment received, so that late and duplicate ones have no effect.
+    /// The highest acknowledgment received from the node. Keeping only the highest makes late and
+    /// duplicate ones harmless.
     pub ack: Option<Ack>,
 }
 
 /// The operator's options for a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The rotation does not wait for nodes that have been silent for longer than this.
+    /// How long a node may be unreachable before the rotation stops waiting for it.
     pub grace_secs: u64,
     /// Whether to wait for every node, as Swarm does.
     pub is_for_all: bool,
@@ -110,12 +112,12 @@ pub enum RotationAction<N> {
 /// The outcome of a completed rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finish {
-    /// The root that now signs, and the only one trusted.
+    /// The root that signs new certificates. It is now the only trusted root.
     pub signer: Generation,
     /// The root whose key is destroyed.
     pub dropped: Generation,
     /// Whether to reject every certificate and root signed by the dropped root, even if another
-    /// root vouches for it.
+    /// root has cross-signed the dropped one.
     pub is_denied: bool,
 }
 
@@ -128,22 +130,22 @@ pub struct RotationOutlook<N> {
     pub counted: usize,
     pub trusting: usize,
     pub certified: usize,
-    /// The counted nodes that have not completed this phase.
+    /// The nodes that the rotation is still waiting for in this phase.
     pub missing: Vec<N>,
     /// The nodes that the rotation does not wait for. They catch up on their own later.
     pub stale: Vec<N>,
 }
 
-/// An error from starting a rotation.
+/// The reason that a rotation cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BeginError {
     #[error("a rotation to root {} is in progress; wait for it to finish, or abort it", .to.0)]
     Running { to: Generation },
-    #[error("no root generation numbers are left")]
+    #[error("all root CA generation numbers have been used")]
     Exhausted,
 }
 
-/// An error from aborting a rotation.
+/// The reason that a rotation cannot be aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AbortError {
     #[error("a different rotation is now in progress")]
@@ -213,7 +215,7 @@ impl Rotation {
 
     /// Returns the root, if any, whose cross certificate accompanies the certificates issued by
     /// `generation`.
-    pub fn voucher(&self, generation: Generation) -> Option<Generation> {
+    pub fn cross_signer(&self, generation: Generation) -> Option<Generation> {
         match self.manner {
             RotationMode::Compromised => None,
             RotationMode::Careful => (generation == self.to).then_some(self.from),
@@ -318,7 +320,8 @@ impl Rotation {
             Phase::Reissuing if certified == all || is_over => {
                 RotationAction::Enter(Phase::Retiring)
             }
-            // A node that reconnects during these phases still has a certificate from the old root.
+            // Renew in both phases, because a node may reconnect late with a certificate from the
+            // old root.
             Phase::Reissuing | Phase::Retiring if certified < all && !is_over => {
                 self.renewals(counted, now_secs)
             }
@@ -334,7 +337,7 @@ impl Rotation {
         self.finish().map_or(RotationAction::Wait, RotationAction::Finish)
     }
 
-    /// Returns the outcome once waiting is over, or `None` if this is not a final phase.
+    /// Returns the result of finishing the rotation now, or `None` if it is not in a final phase.
     pub fn finish(&self) -> Option<Finish> {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Reissuing => None,
@@ -351,7 +354,8 @@ impl Rotation {
     fn has_timed_out(&self, now_secs: u64) -> bool {
         let timeout_secs = match (self.manner, self.phase) {
             (RotationMode::Compromised, _) => COMPROMISED_TIMEOUT_SECS,
-            // Cross certificates cover the nodes that miss this timeout.
+            // Nodes that miss this timeout can still verify new certificates through the cross
+            // certificate.
             (RotationMode::Careful, Phase::Trusting) => TRUST_TIMEOUT_SECS,
             (RotationMode::Careful | RotationMode::Reversed, _) => return false,
         };

@@ -71,8 +71,8 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
     digest(&SHA256, key).as_ref().try_into().ok().filter(|_| is_valid).map(Fingerprint)
 }
 
-/// Checks a signature. The key determines the algorithm, and the signature must agree with it. The
-/// signature can select only the RSA hash.
+/// Checks a signature. The algorithm named in the signature must match the key's type. For RSA
+/// keys, it also selects the hash function.
 fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     let ([kind], key) = fields(key)?;
     let ([algorithm, signature], token) = fields(signature)?;

@@ -18,8 +18,8 @@ const PREFIX: &str = "SWMTKN-1-";
 #[error("invalid join token")]
 pub struct TokenError;
 
-/// The part of a token that only the cluster and the joining node know. It implements no `Debug` or
-/// comparison.
+/// The part of a token that only the cluster and the joining node know. It deliberately does not
+/// implement `Debug` or `PartialEq`.
 pub struct TokenSecret(Box<Zeroizing<[u8; SECRET_BYTES]>>);
 
 impl TokenSecret {
@@ -66,13 +66,13 @@ impl RootDigest {
         Self(digest.as_ref().try_into().unwrap_or_default())
     }
 
-    /// Returns the digest's bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// A join token.
+/// A parsed join token. It identifies the cluster's root CA and holds the secret that lets a node
+/// join.
 pub struct JoinToken {
     pub root: RootDigest,
     pub secret: TokenSecret,

@@ -9,7 +9,7 @@ pub const URL_BYTES_MAX: usize = 2_048;
 const SCHEME: &str = "https://";
 const PORT_DEFAULT: u16 = 443;
 
-/// An error from parsing a URL.
+/// The reason that a URL was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     #[error("the URL must use TLS: expected https://HOST[:PORT]/PATH")]

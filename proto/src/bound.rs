@@ -10,8 +10,8 @@ use prost::{DecodeError, Message};
 /// The memory limit for an API message.
 pub const MESSAGE_MEMORY_BYTES_MAX: usize = 40 << 20;
 /// The memory limit for stored messages and messages between managers. It is higher than the API
-/// limit, because a request is stored and forwarded with an added ID and seal per object, and must
-/// always remain decodable.
+/// limit, because a request is stored and forwarded with an ID and encryption overhead added to
+/// each object, and must always remain decodable.
 pub const STORED_MEMORY_BYTES_MAX: usize = 56 << 20;
 /// Messages up to this size cannot exceed either limit, regardless of their contents.
 const SMALL_BYTES: usize = 16 << 10;
@@ -154,7 +154,8 @@ impl MemoryBudget {
                     }
                     continue;
                 }
-                // prost skips the fields of a group. Here they are counted as the message's own.
+                // prost skips the fields of a group. This estimate counts them as fields of the
+                // enclosing message.
                 3 | 4 => continue,
                 _ => return Err(BudgetError::Malformed),
             }

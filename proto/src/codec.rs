@@ -14,8 +14,9 @@ use crate::bound::{self, BoundError, Bounded};
 
 /// The initial size of the send buffer. Most responses are just an index and a few IDs.
 const SENT_BYTES: usize = 512;
-/// The initial size of the receive buffer, which grows as needed. The library reserves a message's
-/// size again after the bytes already received, so this is twice a typical secret and its name.
+/// The initial size of the receive buffer, which grows as needed. tonic reserves space for a whole
+/// message in addition to the bytes already received, so this is twice the size of a typical secret
+/// and its name.
 const RECEIVED_BYTES: usize = 2_560;
 /// The buffered size at which a message stream is flushed. This is the library's default.
 const YIELD_BYTES: usize = 32 << 10;

@@ -26,13 +26,14 @@ pub mod spec {
 pub mod processes {
     pub use v1::*;
 
-    /// Nested as deeply as the other packages, so that generated references to them resolve.
+    /// This module is nested as deeply as those of the other packages, so that the relative paths
+    /// in the generated code resolve.
     pub mod v1 {
         include!("generated/coffer.processes.v1.rs");
     }
 }
 
-/// The contents of the log and of snapshots, before sealing.
+/// The contents of the log and of snapshots, before encryption.
 pub mod stored {
     pub use v1::*;
 

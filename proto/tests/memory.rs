@@ -85,7 +85,7 @@ fn rows() -> Vec<Row> {
     let held = field(2, &field(3, &field(1, b"")));
     vec![
         Row::of::<Entry>("values", &field(2, b""), |all| field(2, &field(11, &all))),
-        // A map makes room for eleven entries when it gets its first one.
+        // A map allocates space for eleven entries when its first entry is inserted.
         Row::of::<Entry>("values with a label", &field(2, &field(3, b"")), |all| {
             field(2, &field(11, &all))
         }),

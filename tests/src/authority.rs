@@ -1,5 +1,5 @@
-//! A fake external CA that speaks the CFSSL protocol. It signs correctly at `/sign`, and misbehaves
-//! in a different way at each other path.
+//! A fake external CA that speaks the CFSSL protocol. It signs correctly at `/sign`. Every other
+//! path simulates a different kind of misbehavior.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use tokio_rustls::rustls::version::TLS13;
 use crate::scratch::Scratch;
 
 const DAY: Duration = Duration::from_hours(24);
-/// Larger than the response size limit.
+/// A response size that exceeds the managers' limit.
 const HUGE: usize = 4 << 20;
 
 /// An external CA, whose root key the cluster never sees.
@@ -100,7 +100,7 @@ impl Authority {
         format!("protocol=cfssl,url=https://{}/{path}", self.addr)
     }
 
-    /// Returns the number of certificates issued at `sign`.
+    /// Returns the number of certificates issued through the `/sign` path.
     pub fn signed(&self) -> usize {
         self.signed.load(Ordering::Relaxed)
     }
@@ -116,7 +116,6 @@ fn config(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> ServerConfig {
         .expect("the key should match the certificate")
 }
 
-/// Accepts connections.
 async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, signer: Arc<Signer>) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(serve(acceptor.clone(), Arc::clone(&signer), stream));
@@ -204,7 +203,8 @@ impl Signer {
         success_response(&params.signed_by(&key, issuer).expect("signing should succeed"))
     }
 
-    /// Cross-signs another root, encoding its name as Go does.
+    /// Cross-signs another root certificate. Its name is encoded as a `PrintableString`, as Go
+    /// does.
     fn cross_sign(
         &self,
         mut params: CertificateParams,

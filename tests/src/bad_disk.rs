@@ -52,12 +52,12 @@ impl DiskFaults {
 /// A flush that has not completed yet.
 struct PendingFlush {
     ino: u64,
-    is_names: bool,
+    is_directory: bool,
     reply: ReplyEmpty,
 }
 
 struct Shared {
-    trouble: Mutex<DiskFaults>,
+    faults: Mutex<DiskFaults>,
     files: Mutex<Files>,
     waiting: Mutex<Vec<PendingFlush>>,
 }
@@ -67,20 +67,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    fn trouble(&self) -> DiskFaults {
-        *lock(&self.trouble)
+    fn faults(&self) -> DiskFaults {
+        *lock(&self.faults)
     }
 
     /// Completes or fails a flush, and sends the reply.
-    fn finish(&self, PendingFlush { ino, is_names, reply }: PendingFlush) {
+    fn finish(&self, PendingFlush { ino, is_directory, reply }: PendingFlush) {
         let fails = {
-            let mut trouble = lock(&self.trouble);
-            let fails = trouble.is_off || trouble.fails_flushes > 0;
-            trouble.fails_flushes = trouble.fails_flushes.saturating_sub(1);
+            let mut faults = lock(&self.faults);
+            let fails = faults.is_off || faults.fails_flushes > 0;
+            faults.fails_flushes = faults.fails_flushes.saturating_sub(1);
             fails
         };
         let mut files = lock(&self.files);
-        match (fails, is_names) {
+        match (fails, is_directory) {
             (true, true) => {}
             (true, false) => files.lose(ino),
             (false, true) => files.mark_directory_flushed(ino),
@@ -131,7 +131,7 @@ impl BadDisk {
         rustix::mount::mount(BAD_DISK, &at, "fuse", flags, options.as_c_str())
             .expect("mounting as root should succeed");
         let shared = Arc::new(Shared {
-            trouble: Mutex::default(),
+            faults: Mutex::default(),
             files: Mutex::new(Files::below(below)),
             waiting: Mutex::default(),
         });
@@ -145,8 +145,8 @@ impl BadDisk {
 
     /// Changes the active faults. Blocked flushes complete if the disk no longer hangs.
     pub fn set(&self, change: impl FnOnce(&mut DiskFaults)) {
-        change(&mut lock(&self.shared.trouble));
-        if !self.shared.trouble().hangs {
+        change(&mut lock(&self.shared.faults));
+        if !self.shared.faults().hangs {
             let waiting = std::mem::take(&mut *lock(&self.shared.waiting));
             waiting.into_iter().for_each(|one| self.shared.finish(one));
         }
@@ -160,19 +160,19 @@ impl BadDisk {
     /// Cuts the power, so that all writes and flushes fail. This also unblocks pending flushes,
     /// because a process cannot be killed while it waits for a reply.
     pub fn power_off(&self) {
-        self.set(|trouble| *trouble = DiskFaults { is_off: true, ..DiskFaults::default() });
+        self.set(|faults| *faults = DiskFaults { is_off: true, ..DiskFaults::default() });
     }
 
     /// Restores power, leaving only the data that survived. No file on the disk may be open.
     pub fn power_on(&self, rng: &mut SeededRng) {
         lock(&self.shared.files).after_outage(rng);
-        self.set(|trouble| *trouble = DiskFaults::default());
+        self.set(|faults| *faults = DiskFaults::default());
     }
 }
 
 impl Drop for BadDisk {
     fn drop(&mut self) {
-        self.set(|trouble| *trouble = DiskFaults::default());
+        self.set(|faults| *faults = DiskFaults::default());
         // Use a lazy unmount, which completes when the last open file is closed.
         rustix::mount::unmount(&self.at, UnmountFlags::DETACH).ok();
         drop(self.session.take());

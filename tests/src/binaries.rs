@@ -33,8 +33,8 @@ pub fn installed(scratch: &Scratch) -> (PathBuf, PathBuf) {
     (install(&coffer(), scratch), install(&cofferd(), scratch))
 }
 
-/// Copies a binary using a child process. If we opened the copy ourselves, a process spawned by
-/// another test could inherit the descriptor, and a file that is open for writing cannot be
+/// Copies a binary using a child process. If this process opened the copy itself, a process spawned
+/// by another test could inherit the descriptor, and a file that is open for writing cannot be
 /// executed.
 fn install(program: &Path, scratch: &Scratch) -> PathBuf {
     let copy = scratch.path(program.file_name().unwrap().to_str().unwrap());
@@ -72,7 +72,8 @@ pub fn folder() -> &'static Path {
     })
 }
 
-/// The binaries' sources, which also include their packages' tests.
+/// The source paths to compare with the binaries' timestamps. They also contain each package's
+/// tests.
 const SOURCES: [&str; 7] = ["Cargo.lock", "Cargo.toml", "ctl", "fusefs", "pki", "proto", "vault"];
 
 /// Returns whether a binary exists and is newer than every source file.
@@ -112,8 +113,9 @@ pub(crate) fn plain_cargo() -> Command {
 fn build(folder: &Path) {
     let mut command = plain_cargo();
     match folder.file_name().and_then(|name| name.to_str()) {
-        // These two tests need the programs. `cargo build` would compile everything again in the
-        // `dev` profile, and leave an unoptimized daemon that is too slow for the tests.
+        // Building these two test targets also builds the binaries. `cargo build` would recompile
+        // everything in the `dev` profile, and produce an unoptimized daemon that is too slow for
+        // the tests.
         Some("debug") | None => {
             command.args(["test", "--workspace", "--no-run", "--test=cli", "--test=program"])
         }

@@ -181,7 +181,7 @@ impl<'a> Daemon<'a> {
     }
 }
 
-/// Waits for the daemon's descendants, which must exit regardless of how it stopped.
+/// Waits for the daemon's descendants to exit. They must do so no matter how the daemon stopped.
 #[track_caller]
 fn wait_for_exit(family: &BTreeSet<Process>) {
     wait_until_none("cofferd processes", || {

@@ -1,8 +1,8 @@
 //! An in-memory disk for tests. It records every operation, injects failures, and models what a
 //! real disk could retain after a power loss.
 //!
-//! A file's data is durable up to its last completed flush, and its name up to the directory's last
-//! flush. For later operations, `power` generates the states that a disk could be left in.
+//! A file's data becomes durable when the file is flushed, and its name when its directory is
+//! flushed. The `power` module generates the states that unflushed operations could leave behind.
 
 pub mod power;
 pub mod random;
@@ -85,7 +85,7 @@ impl Image {
         self.files.insert(file, Arc::new(bytes));
     }
 
-    /// Removes a name.
+    /// Removes a file name from the image.
     pub fn take(&mut self, name: &str) {
         self.names.remove(name);
     }
@@ -152,7 +152,7 @@ pub struct Failure {
     pub after: usize,
     pub errno: Errno,
     /// Whether all later calls of this kind also fail.
-    pub for_ever: bool,
+    pub is_permanent: bool,
 }
 
 #[derive(Default)]
@@ -230,14 +230,16 @@ impl FaultyDisk {
         self.wait("a hanging flush", |state| state.hanging > 0);
     }
 
-    /// Waits until the recorded operations satisfy `is_so`.
-    pub fn wait_for(&self, what: &str, is_so: impl Fn(&[Operation]) -> bool) {
-        self.wait(what, |state| is_so(&state.operations));
+    /// Waits until the recorded operations satisfy `condition`.
+    pub fn wait_for(&self, what: &str, condition: impl Fn(&[Operation]) -> bool) {
+        self.wait(what, |state| condition(&state.operations));
     }
 
-    fn wait(&self, what: &str, is_so: impl Fn(&State) -> bool) {
-        let waited =
-            self.shared.changed.wait_timeout_while(self.state(), TIMEOUT, |state| !is_so(state));
+    fn wait(&self, what: &str, condition: impl Fn(&State) -> bool) {
+        let waited = self
+            .shared
+            .changed
+            .wait_timeout_while(self.state(), TIMEOUT, |state| !condition(state));
         assert!(!waited.unwrap().1.timed_out(), "timed out waiting for {what}");
     }
 
@@ -269,7 +271,7 @@ impl State {
             return Ok(());
         }
         let errno = failure.errno;
-        if !failure.for_ever {
+        if !failure.is_permanent {
             self.failures.remove(at);
         }
         Err(errno.into())

@@ -69,7 +69,8 @@ impl Hosts {
         let name = format!("ce{half}{second:02x}");
         let added = Command::new("ip").args(["link", "add", &name, "type", "bridge"]).output();
         let network = format!("198.{}.{second}", 18 + half);
-        // Not `then_some`: dropping an unused value would delete the other test's network.
+        // Use `then`, not `then_some`. If another test owns the bridge, dropping an eagerly created
+        // `Self` would delete that test's network.
         added.ok()?.status.success().then(|| Self { name, network, count })
     }
 

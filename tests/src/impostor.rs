@@ -49,7 +49,7 @@ pub struct Impostor {
     tls: Arc<Tls>,
     /// Open connections, by address and by whether they use the peer link.
     channels: Mutex<BTreeMap<(String, bool), Channel>>,
-    shows_key_alone: bool,
+    uses_key_only: bool,
     runtime: Runtime,
 }
 
@@ -84,10 +84,10 @@ impl CannedResponses {
         let Some(answer) = self.by_path.get(&path).cloned() else {
             return Ok(Status::unimplemented("unknown method").into_http());
         };
-        let said = tower::service_fn(move |_: Request<Vec<u8>>| {
+        let handler = tower::service_fn(move |_: Request<Vec<u8>>| {
             std::future::ready(Ok::<_, Status>(Response::new(answer.clone())))
         });
-        Ok(tonic::server::Grpc::new(Bytes).unary(said, request).await)
+        Ok(tonic::server::Grpc::new(Bytes).unary(handler, request).await)
     }
 }
 
@@ -158,19 +158,20 @@ impl Impostor {
         let runtime =
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let channels = Mutex::default();
-        Self { own: membership(node), tls, channels, shows_key_alone: false, runtime }
+        Self { own: membership(node), tls, channels, uses_key_only: false, runtime }
     }
 
-    /// Uses this key on the peer link for calls between managers.
+    /// Sets the peer key that authenticates calls between managers.
     #[must_use]
     pub fn with_peer_key(self, key: &PeerKey) -> Self {
         self.tls.use_peer_key(key.expose()).expect("the peer key is valid");
         self
     }
 
-    /// Authenticates by key only, like a returning node whose certificate is no longer trusted.
+    /// Authenticates with the node's key alone, like a node that returns after its certificate is
+    /// no longer trusted.
     pub fn by_key_only(self) -> Self {
-        Self { shows_key_alone: true, ..self }
+        Self { uses_key_only: true, ..self }
     }
 
     /// Serves the given responses by path at `addr`. All other calls are unimplemented.
@@ -227,10 +228,11 @@ impl Impostor {
         }
     }
 
-    /// Calls between managers use the peer link if there is a peer key. All others use the certificate.
+    /// Returns a connection for a call. Calls between managers authenticate with the peer key if
+    /// there is one, and all other calls with the certificate.
     async fn channel(&self, to: &Node, path: &str) -> Result<Channel, Status> {
         let addr = to.address().expect("the node should have an address");
-        if self.shows_key_alone {
+        if self.uses_key_only {
             let dialled = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
             return dialled.map_err(|error| Status::unavailable(error.to_string()));
         }

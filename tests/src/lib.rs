@@ -1,7 +1,7 @@
 //! Shared helpers for end-to-end tests: the binaries, test nodes, and host inspection.
 //!
-//! Nothing here is specific to one test. Every wait has a deadline, and none relies on lucky
-//! timing.
+//! Nothing here is specific to one test. Every wait has a deadline, and none depends on a fixed
+//! sleep.
 
 pub mod authority;
 pub mod bad_disk;

@@ -3,7 +3,7 @@
 
 use prost::Message;
 
-/// Decodes both `KeyStatusResponse` and `RotateKeysResponse`.
+/// The response to `KeyStatus`. It also decodes a `RotateKeysResponse`, which has the same fields.
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyStatusResponse {
     #[prost(message, optional, tag = "1")]

@@ -280,7 +280,8 @@ impl Node {
     /// Asserts that a cleanly stopped daemon left no runtime files, processes or mounts behind.
     #[track_caller]
     pub fn assert_nothing_runs(&self) {
-        // Containers and units outlive the daemon, and so does the record of their versions.
+        // Ignore `consumers.json`. It records the secret versions used by containers and systemd
+        // units, which outlive the daemon.
         let left = fs::read_dir(self.run_dir()).unwrap().flatten();
         let left: Vec<_> = left.filter(|file| file.file_name() != "consumers.json").collect();
         assert!(left.is_empty(), "left in the run directory: {left:?}");
@@ -307,7 +308,7 @@ pub fn clean(program: &Path) -> Command {
         }
     }
     command.env_remove("NOTIFY_SOCKET").env_remove("XDG_RUNTIME_DIR").env_remove("XDG_CONFIG_HOME");
-    // On two cores a daemon would have one worker thread, which hides races.
+    // On a two-core machine a daemon would have only one worker thread, which would hide races.
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         command.env("TOKIO_WORKER_THREADS", "4");
     }

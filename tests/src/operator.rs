@@ -23,8 +23,10 @@ pub struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub fn of(node: &'a Node) -> Self {
-        let open =
-            |path, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("ours");
+        let open = |path, mode| {
+            fs::set_permissions(path, PermissionsExt::from_mode(mode))
+                .expect("the test should own the path")
+        };
         open(node.run_dir(), 0o711);
         open(node.socket(), 0o666);
         Self { node, coffer: binaries::installed(node.scratch()).0 }

@@ -9,8 +9,8 @@ use crate::binaries::{folder, plain_cargo, source_tree};
 use crate::scratch::random_name;
 
 /// A script that builds a minimal system with systemd in the current directory, using the
-/// debootstrap in `$1`. It uses the host's release, because our binaries need that libc. Its mounts
-/// disappear when it exits.
+/// debootstrap in `$1`. It uses the host's release, because our binaries need that libc. The
+/// script's mounts disappear when it exits.
 const ROOT: &str = r#"
 . /etc/os-release
 export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
@@ -92,8 +92,8 @@ pub fn crates(name: &str) -> Option<PathBuf> {
     cargo.arg(source_tree().join("tests/clients/Cargo.toml")).env("CARGO_TARGET_DIR", &target);
     let built = cargo.output().ok()?;
     // A network failure skips the test, but a compile error is our bug.
-    let said = String::from_utf8_lossy(&built.stderr);
-    assert!(!said.contains("could not compile"), "{said}");
+    let printed = String::from_utf8_lossy(&built.stderr);
+    assert!(!printed.contains("could not compile"), "{printed}");
     built.status.success().then(|| target.join("debug").join(name))
 }
 

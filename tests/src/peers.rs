@@ -1,4 +1,5 @@
-//! Hand-written copies of some messages between managers, as in `messages`.
+//! Hand-written copies of the messages that managers exchange, so that tests do not rely on the
+//! product's own definitions.
 
 use prost::Message;
 
@@ -109,7 +110,7 @@ pub struct SnapshotHead {
     pub last: Option<LogId>,
     #[prost(message, optional, tag = "3")]
     pub membership_at: Option<LogId>,
-    /// A stored membership.
+    /// The Raft membership, in its stored encoding.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub membership: Option<Vec<u8>>,
 }

@@ -73,9 +73,9 @@ pub fn with_argument(text: &str) -> Vec<u32> {
     pids().into_iter().filter(holds).collect()
 }
 
-/// Returns the oldest process whose command line contains `text`. Its children are excluded,
-/// because they share its command line until they exec. Age is based on start time, since PIDs wrap
-/// around.
+/// Returns the oldest process whose command line contains `text`. Child processes are excluded,
+/// because they share their parent's command line until they call `exec`. Age is based on start
+/// time, since PIDs wrap around.
 pub fn first_with_argument(text: &str) -> Option<Process> {
     first(with_argument(text))
 }
@@ -92,7 +92,7 @@ pub fn first(pids: Vec<u32>) -> Option<Process> {
 pub const BAD_DISK: &str = "coffer-bad-disk";
 
 /// Returns the visible FUSE and in-memory mounts, which are the types that Coffer creates. Other
-/// types come and go on a busy host.
+/// types are ignored, because unrelated programs mount and unmount them on a busy host.
 pub fn mounts() -> BTreeSet<String> {
     let table = fs::read_to_string("/proc/self/mountinfo").expect("/proc should be mounted");
     let is_ours = |line: &&str| {

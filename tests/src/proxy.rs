@@ -1,7 +1,7 @@
 //! Fault-injecting TCP proxies between managers. Each manager advertises its proxy's address, and
 //! each direction between two managers has its own rule. Traffic can be held or delayed, and
-//! connections can break or overtake each other. All managers share one source address, so the
-//! dialer is identified through `/proc`.
+//! connections can break or overtake each other. All managers share one source address, so a proxy
+//! looks in `/proc` to find out which manager opened a connection.
 
 use std::fs;
 use std::io;
@@ -61,7 +61,7 @@ pub struct Rule {
     pub breaks: u64,
 }
 
-/// Rules, indexed by sender and then receiver.
+/// The rules for all links, indexed by sender and then by receiver.
 pub type Rules = Vec<Vec<Rule>>;
 
 type Pids = Arc<Mutex<Vec<Option<u32>>>>;
@@ -74,7 +74,8 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// Starts one proxy per pair, which listens on the first address and forwards to the second.
+    /// Starts one proxy for each pair of addresses. It listens on the first address and forwards to
+    /// the second.
     pub fn start(routes: &[(String, String)]) -> Self {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
@@ -125,7 +126,7 @@ async fn serve(
             let proxy = stream.local_addr().expect("the stream should be connected");
             let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from = tokio::task::spawn_blocking(move || dialer(source, proxy, &known)).await;
-            // A dialer that cannot be identified has already disconnected.
+            // If the connecting manager cannot be identified, it has already disconnected.
             let Ok(Some(from)) = from else { return };
             let Ok(other) = TcpStream::connect(inner).await else { return };
             stream.set_nodelay(true).ok();
@@ -200,19 +201,19 @@ fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(source), SocketAddr::V4(proxy)) = (source, proxy) else { return None };
     let (family, protocol) = (2, 6);
     let mut request = Vec::with_capacity(72);
-    // The netlink header has the length, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, and a zero sequence
-    // number and port.
+    // Build the netlink header: the length, `SOCK_DIAG_BY_FAMILY`, `NLM_F_REQUEST`, and zero for
+    // the sequence number and port.
     request.extend([72_u32.to_ne_bytes(), [0; 4], [0; 4], [0; 4]].concat());
     request[4..6].copy_from_slice(&20_u16.to_ne_bytes());
     request[6..8].copy_from_slice(&1_u16.to_ne_bytes());
-    // IPv4 and TCP, in any state.
+    // Match IPv4 TCP sockets in any state.
     request.extend([family, protocol, 0, 0, 0xff, 0xff, 0xff, 0xff]);
     request.extend([source.port().to_be_bytes(), proxy.port().to_be_bytes()].concat());
     for ip in [source.ip(), proxy.ip()] {
         request.extend(ip.octets());
         request.extend([0; 12]);
     }
-    // Any interface, and no cookie.
+    // Match any interface, and do not filter by socket cookie.
     request.extend([0; 4]);
     request.extend([0xff; 8]);
     let kernel = socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;

@@ -4,9 +4,10 @@ use std::process::Command;
 
 use crate::wait::skipped;
 
-/// The reader script. It is granted `a` and `b`, which always change together. For each change, it
-/// prints the value, the version, and when its last read of the previous version began. For each
-/// fault, it prints `stranger`, `torn`, `older` or `failed`.
+/// The reader script. Its task is granted the secrets `a` and `b`, which are always rotated
+/// together. For each change, it prints the value, the version, and when its last read of the
+/// previous version began. For each inconsistency, it prints `stranger`, `torn`, `older` or
+/// `failed`.
 const READER: &str = r#"
 import os, sys, time
 

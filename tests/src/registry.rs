@@ -106,7 +106,8 @@ fn respond(mut stream: TcpStream, pages: &Pages) {
     stream.set_read_timeout(Some(READ_TIMEOUT)).ok();
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") {
-        // Engines try TLS first.
+        // Docker Engine tries TLS first. Close such a connection so that it falls back to plain
+        // HTTP.
         if !matches!(stream.read(&mut byte), Ok(1)) || head.first() == Some(&0x16) {
             return;
         }

@@ -21,15 +21,15 @@ use crate::http2::{PREFACE, flood_with_data, floods, frame};
 use crate::node::Node;
 use crate::wire::Bytes;
 
-/// The calls that need no certificate. One returns the root CA, and the other needs consensus among
-/// the managers.
+/// Calls that need no client certificate. One returns the root CA, and the other requires a quorum
+/// of managers.
 pub const UNAUTHENTICATED_CALLS: [&str; 2] = [
     "/docker.swarmkit.v1.CA/GetRootCACertificate",
     "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",
 ];
 /// The unauthenticated call that accepts the largest request.
 pub const ISSUE: &str = "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate";
-/// The number of connections per attack that never send anything, and that go silent after the
+/// The number of connections that never send anything. `SILENT` more go idle after the TLS
 /// handshake.
 const HALF_OPEN: u16 = 300;
 const SILENT: u16 = 30;

@@ -52,9 +52,10 @@ pub fn kill_orphan(node: &Node) {
     });
 }
 
-/// Checks a task's output (`logs_with`) for failed reads, after its daemon was killed `kills` times.
+/// Checks a task's logs for failed reads, after its daemon was killed `kills` times.
 ///
-/// No read may fail where the kernel resends FUSE requests. Elsewhere each kill may abort one.
+/// If the kernel can resend FUSE requests, no read may fail. Otherwise, each kill may abort one
+/// read.
 #[track_caller]
 pub fn assert_reads_survived(
     supervisor: &Daemon<'_>,

@@ -63,7 +63,7 @@ impl Trace {
     pub fn new() -> Self {
         let [one, two] = [random_number(), random_number()].map(u64::to_le_bytes);
         let pattern = [one, two].concat();
-        // Use whole periods in every encoding. 48 bytes encode to 64 base64 characters.
+        // Use a multiple of 48 bytes, so that the pattern also repeats evenly in base64.
         Self::of(&pattern.repeat(9))
     }
 
@@ -95,7 +95,7 @@ impl Trace {
             self.first_bytes[usize::from(chunk[0])] && self.words.contains(&word(chunk))
         };
         for (page, start) in bytes.chunks(PAGE).zip((0..).step_by(PAGE)) {
-            // Most memory is zeroed, and such pages can be skipped quickly.
+            // Most pages contain only zeros, and can be skipped quickly.
             let found = || page.chunks_exact(WORD).position(hit);
             if page != &[0; PAGE][..page.len()]
                 && let Some(at) = found()

@@ -13,7 +13,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The minimum and maximum delay between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The delay between polls is the elapsed time divided by this.
+/// The divisor that turns the elapsed time into the delay between polls.
 const PAUSE_SHARE: u32 = 10;
 
 /// Waits until the condition holds. Panics with `what` after `WAIT_TIMEOUT`.

@@ -1,6 +1,7 @@
 //! Lists every `coffer status` warning, `coffer doctor` finding, and alert in `docs/alerts.yml`.
-//! Each row names the test that triggers the real condition and checks each kind of node. A new one
-//! needs a row here and a check in that test. `tests/structure` detects missing rows.
+//! Each row names the test that triggers the real condition and checks what each kind of node
+//! reports. A new warning, finding or alert needs a row here and a check in that test.
+//! `tests/structure` detects missing rows.
 
 /// A warning from `vault/core/src/health.rs`.
 pub struct Warning {
@@ -10,27 +11,27 @@ pub struct Warning {
     pub is_urgent: bool,
     /// The alerts that fire with this warning. Urgent warnings also fire `CofferUnhealthy`.
     pub alerts: &'static [&'static str],
-    pub shown_by: &'static str,
+    pub tested_by: &'static str,
 }
 
 const fn urgent(
     text: &'static str,
     alerts: &'static [&'static str],
-    shown_by: &'static str,
+    tested_by: &'static str,
 ) -> Warning {
-    Warning { text, is_urgent: true, alerts, shown_by }
+    Warning { text, is_urgent: true, alerts, tested_by }
 }
 
 const fn other(
     text: &'static str,
     alerts: &'static [&'static str],
-    shown_by: &'static str,
+    tested_by: &'static str,
 ) -> Warning {
-    Warning { text, is_urgent: false, alerts, shown_by }
+    Warning { text, is_urgent: false, alerts, tested_by }
 }
 
 const LOSSES: &str = "lost_managers_are_reported_by_all_survivors";
-const FORCED: &str = "managers_left_behind_report_it_and_refuse_to_force";
+const FORCED: &str = "managers_left_behind_warn_and_refuse_forced_recovery";
 const WAITING: &str = "changes_blocked_by_an_offline_manager_are_reported";
 const DISKS: &str = "disk_problems_are_reported_by_all_managers";
 const PAIR: &str = "two_managers_warn_about_their_count_and_clock_skew";
@@ -59,7 +60,7 @@ pub const WARNINGS: &[Warning] = &[
     urgent(
         "the managers at {one} and {other} each report that the other was removed",
         &["CofferNoLeader"],
-        "two_liars_can_neither_lead_nor_provoke_forced_recovery",
+        "lying_managers_cannot_lead_or_trigger_forced_recovery",
     ),
     other("the {change} of {name} has not finished", &[], WAITING),
     other("manager {name} still uses its old peer key", &[], WAITING),
@@ -103,7 +104,7 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "unwritable_audit_sink_is_reported_and_catches_up",
     ),
-    other("a new unlock key is pending", &[], "unprinted_unlock_key_locks_no_disk"),
+    other("a new unlock key is pending", &[], "disks_stay_unlocked_until_the_key_is_printed"),
     other("no backups are scheduled", &[], ALONE),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),
@@ -170,22 +171,23 @@ pub struct Finding {
     pub is_bad: bool,
     /// A part of the finding's message.
     pub text: &'static str,
-    pub shown_by: &'static str,
+    pub tested_by: &'static str,
 }
 
-const fn bad(what: &'static str, text: &'static str, shown_by: &'static str) -> Finding {
-    Finding { what, is_bad: true, text, shown_by }
+const fn bad(what: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
+    Finding { what, is_bad: true, text, tested_by }
 }
 
-const fn poor(what: &'static str, text: &'static str, shown_by: &'static str) -> Finding {
-    Finding { what, is_bad: false, text, shown_by }
+const fn poor(what: &'static str, text: &'static str, tested_by: &'static str) -> Finding {
+    Finding { what, is_bad: false, text, tested_by }
 }
 
 const MACHINES: &str = "doctor_finds_machine_problems";
-/// A unit test, because the tests cannot boot another kernel.
+/// Kernel findings are covered by a unit test, because the doctor test cannot boot another kernel.
 const KERNELS: &str = "grades_kernel_version";
-/// A unit test, because the tests cannot control the machine's clock synchronization.
-const CLOCKS: &str = "grades_clock_sync_and_plausibility";
+/// Clock findings are covered by a unit test, because tests cannot control the machine's clock
+/// synchronization.
+const CLOCKS: &str = "unsynchronized_or_implausible_clock_is_reported";
 
 pub const FINDINGS: &[Finding] = &[
     poor("kernel", "tasks may not start", MACHINES),

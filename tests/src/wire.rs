@@ -134,7 +134,7 @@ impl Wire {
         Ok(Stream { wire: self, answers: answers?.into_inner() })
     }
 
-    /// Reads a stream until it ends or fails, for at most this long.
+    /// Reads a stream until it ends, fails, or `most` has elapsed.
     pub fn drain(&self, path: &str, message: Vec<u8>, most: Duration) {
         let Ok(Stream { mut answers, .. }) = self.stream(path, message) else { return };
         let all = async { while let Ok(Some(_)) = answers.message().await {} };

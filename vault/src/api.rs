@@ -1,6 +1,6 @@
 //! The gRPC API that `coffer` calls, served on the Unix socket and at `--api-addr`. Each method
 //! converts the request, delegates the work, and converts the result. Docker's clients reach the
-//! same methods through `docker-api`.
+//! same methods through the `coffer-docker` crate.
 
 mod admission;
 mod authorize;
@@ -74,10 +74,11 @@ pub(crate) async fn serve(
         serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
     };
     let (stop, streams_max) = (stop.shared(), listener::STREAMS_PER_CONNECTION_MAX);
-    // Only root's calls run on Raft's threads, so other callers cannot lock root out.
+    // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
+    // on Raft's threads.
     let logins = daemon.callers.spawn(server(strangers, STRANGER_STREAMS_MAX, pending().boxed()));
     let others = daemon.callers.spawn(server(callers, streams_max, stop.clone().boxed()));
-    // A panic in that task has already been logged.
+    // If the task panicked, the panic has already been logged.
     let others = async { others.await.unwrap_or(Ok(())) };
     tokio::select! {
         served = try_join(server(of_owner, streams_max, stop.boxed()), others) => served.map(drop),
@@ -103,8 +104,9 @@ async fn serve_grpc(
         .await
 }
 
-/// Returns a handler for Docker clients, which makes gRPC calls on their behalf through the same
-/// gate. Access to the Docker Engine is equivalent to root, so only root gets it.
+/// Returns a handler for Docker clients. It makes gRPC calls on their behalf, which are authorized
+/// like any others. Only root may reach the Docker Engine, because access to it is equivalent to
+/// root access.
 fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
     let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());
@@ -117,7 +119,8 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let [quota, lists] =
             [&quotas, &lists].map(|all| key.map_or_else(unlimited, |key| all.of(key)));
-        // Drop the connection if no descriptor is available to watch it.
+        // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
+        // available.
         let Ok(other_end) = connection.of_docker() else { return };
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());

@@ -85,7 +85,8 @@ pub struct Args {
     #[arg(long, env = "COFFERD_ADVERTISE_ADDR", value_name = "IP:PORT")]
     pub advertise_addr: Option<SocketAddr>,
 
-    /// A manager's new address, if the managers that this node knows have moved; may be repeated
+    /// Address of a manager, for when the addresses that this node knows are out of date; may be
+    /// repeated
     #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "IP:PORT", value_delimiter = ',')]
     pub manager_addr: Vec<SocketAddr>,
 
@@ -93,17 +94,18 @@ pub struct Args {
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]
     pub memory_budget: u64,
 
-    /// The percentage of --memory-budget, and of all tasks, that callers with rights over one prefix may use
+    /// Percentage of --memory-budget, and of the cluster's task limit, available to callers whose
+    /// rights cover one name prefix
     #[arg(long, env = "COFFERD_PREFIX_SHARE", value_name = "PERCENT", default_value_t = PREFIX_SHARE_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub prefix_share: u8,
 
-    /// Combined memory limit for all command tasks, in bytes [default: all but a tenth, or all but
-    /// 512 MiB]
+    /// Combined memory limit for all command tasks, in bytes [default: total memory minus 10% or
+    /// 512 MiB, whichever is more, but at least half]
     #[arg(long, env = "COFFERD_TASKS_MEMORY", value_name = "BYTES", value_parser = clap::value_parser!(u64).range(MEMORY_LIMIT_BYTES_MIN..))]
     pub tasks_memory: Option<u64>,
 
-    /// Memory that this daemon may hold for tasks, in bytes: their specifications, files and output
-    /// [default: a quarter of --tasks-memory, at least 32 MiB]
+    /// Memory limit for the specifications, files and output that this daemon holds for tasks, in
+    /// bytes [default: a quarter of --tasks-memory, at least 32 MiB]
     #[arg(long, env = "COFFERD_TASK_DATA_MEMORY", value_name = "BYTES")]
     pub task_data_memory: Option<u64>,
 
@@ -170,8 +172,8 @@ pub struct Args {
     #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', requires = "api_addr", value_parser = parse_name)]
     pub api_name: Vec<String>,
 
-    /// PEM file with your own CA. Docker clients with its certificates need no login, and belong to
-    /// the group tls-ca
+    /// PEM file with your own CA. Docker clients with a certificate from this CA need no login, and
+    /// belong to the group tls-ca
     #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["api_addr", "tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
 
@@ -197,7 +199,7 @@ pub struct Args {
     #[arg(long, env = "COFFERD_VOLUMES", value_parser = FalseyValueParser::new())]
     pub volumes: bool,
 
-    /// Run under a supervisor, whose socket is standard input
+    /// Run under a supervisor, which passes its socket as standard input
     #[arg(long, hide = true)]
     pub held: bool,
 

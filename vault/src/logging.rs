@@ -19,8 +19,8 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
     };
     // Dependencies are noisy at the info level, so keep only their warnings.
     let below = level.min(LevelFilter::WARN);
-    // openraft logs a clean shutdown as an error, and a single voter's election as a warning. We
-    // learn what matters from its state, so show its logs only when debugging.
+    // openraft logs a clean shutdown as an error, and a single voter's election as a warning.
+    // Everything important is available from its state, so show its logs only when debugging.
     let below_raft = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
     let targets = Targets::new()
         .with_default(below)

@@ -10,7 +10,7 @@ use coffer_memory::WipingAllocator;
 static ALLOCATOR: WipingAllocator = WipingAllocator;
 
 fn main() -> ExitCode {
-    // A task's helper must run before any thread is started.
+    // Check for helper subcommands first, because they must run before any thread is started.
     let first = std::env::args_os().nth(1);
     let is = |name: &&str| first.as_ref().is_some_and(|first| first == name);
     if is(&"launch") {

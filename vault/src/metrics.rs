@@ -19,8 +19,8 @@ use tokio::task::JoinHandle;
 
 use crate::node::{CallError, Daemon};
 
-/// The maximum number of concurrent readiness reads while there is no leader, which is half the
-/// server's capacity. Further requests get an immediate response.
+/// The maximum number of readiness checks that may wait for a read while there is no leader. This
+/// is half the server's capacity. Further requests get an immediate response.
 const READS_WITHOUT_LEADER_MAX: usize = 8;
 
 /// An error from parsing the metrics address.
@@ -63,7 +63,7 @@ impl MetricsServer {
     /// Stops the server, which then holds no references to the daemon.
     pub async fn stop(self) {
         drop(self.stop);
-        // A panic in that task has already been reported.
+        // If the task panicked, the panic has already been reported.
         self.task.await.ok();
     }
 }
@@ -81,7 +81,8 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
                 }
                 (Some(daemon), "/readyz") => {
                     let (standing, manager) = (local_status(&daemon), daemon.manager().ok());
-                    // Do not keep the daemon alive while waiting.
+                    // Drop the reference before waiting, so that this request does not delay the
+                    // daemon's shutdown.
                     drop(daemon);
                     probe_response(
                         "ready",
@@ -105,7 +106,7 @@ fn probe_response(word: &str, reasons: &[String]) -> http::TextResponse {
     http::text(StatusCode::SERVICE_UNAVAILABLE, &format!("not {word}: {}\n", reasons.join("; ")))
 }
 
-/// Returns the status that is available without waiting.
+/// Returns the node's status from local information only, without waiting for other managers.
 fn local_status(daemon: &Daemon) -> ProbeState {
     let manager = match daemon.manager() {
         Ok(manager) => manager,

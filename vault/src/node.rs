@@ -104,7 +104,8 @@ pub struct Config {
     pub serve_nodes: ServeNodes,
 }
 
-/// The running tasks inherited through the supervisor, and the client for handing them back.
+/// The running tasks inherited from the previous daemon, and the supervisor client that is used to
+/// pass tasks on to the next one.
 #[derive(Default)]
 pub struct Inheritance {
     pub(crate) supervisor: SupervisorClient,
@@ -203,7 +204,8 @@ pub struct Daemon {
     working: Mutex<Option<worker_role::WorkerTask>>,
     /// Runs this node's tasks while it is in a cluster, in either role.
     agent: parking_lot::Mutex<Option<AgentHandle>>,
-    /// Held while a cluster is created, so that a second caller waits and is then rejected.
+    /// A lock that serializes role changes such as init, join and leave. A second init waits for
+    /// the first, and is then rejected.
     founding: Mutex<()>,
     /// Limits the cryptographic work that nodes trigger: handshakes and certificate issuance.
     pub(crate) turns: Arc<PollLimiter>,
@@ -212,13 +214,14 @@ pub struct Daemon {
     /// Serves all callers except root.
     pub(crate) callers: SideRuntime,
     pub(crate) paces: Paces,
-    /// Runs the agent at normal priority, because tasks inherit its priority.
+    /// The runtime for the agent. It has normal priority, because tasks inherit the agent's
+    /// priority.
     tasks: SideRuntime,
-    /// Multi-step calls, which continue when their client disconnects.
+    /// Tracks multi-step calls, which run to completion even if their client disconnects.
     pub(crate) completions: Completions,
     pub(crate) broker: Arc<Broker>,
     pub(crate) relay: Arc<Relay>,
-    /// The time since which this node's Docker Engine has been unresponsive.
+    /// When this node's Docker Engine stopped responding, or `None` if it is responding.
     engine_silent_since: watch::Receiver<Option<Timestamp>>,
     /// Running tasks inherited from a previous daemon. They keep their current files until the
     /// agent adopts them.
@@ -320,8 +323,7 @@ impl Daemon {
         Arc::downgrade(&self.delivery)
     }
 
-    /// Returns the directory with this node's records of opened secrets. Fails while the node is
-    /// locked.
+    /// Returns the directory of this node's secret access log. Fails while the node is locked.
     pub(crate) fn opens(&self) -> Result<PathBuf, CallError> {
         if self.locked.is_locked() {
             return Err(CallError::Locked);
@@ -346,14 +348,14 @@ impl Daemon {
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
         tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
-        tokio::spawn(data_key_rotation::keep_keys(Arc::clone(&manager)));
+        tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(
             SecretDrivers::at(self.config.plugins.clone()),
             Arc::clone(&manager),
         ));
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
-        tokio::spawn(disk_lock::keep_lock(Arc::clone(&manager)));
+        tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
         tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
@@ -362,8 +364,8 @@ impl Daemon {
         tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(ClockSkew, Arc::clone(&manager)));
         tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(&manager)));
-        tokio::spawn(node_sessions::keep_sessions(Arc::clone(&manager)));
-        tokio::spawn(node_sessions::keep_assignments(Arc::clone(&manager)));
+        tokio::spawn(node_sessions::maintain_sessions(Arc::clone(&manager)));
+        tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
         let (place, silent_since) =
             (self.manager_description(addr), self.engine_silent_since.clone());
@@ -413,7 +415,7 @@ impl Daemon {
         self.config.docker_host.as_deref()
     }
 
-    /// Returns the counters behind the metrics.
+    /// Returns the counters that the metrics are built from.
     pub fn meters(&self) -> &Arc<Meters> {
         &self.config.limits.meters
     }
@@ -457,8 +459,9 @@ impl Daemon {
         Ok(CreatedCluster { node_id, tokens: self.join_tokens().await?, unlock_key })
     }
 
-    /// Joins a cluster in the token's role. Returns once this node is a voter or has a session, or
-    /// after a timeout, in which case the join continues in the background.
+    /// Joins a cluster in the role that the token grants. Returns once this node is a voter or has
+    /// a worker session. After a timeout, it returns `false` and the join continues in the
+    /// background.
     pub async fn join(
         &self,
         remote: String,
@@ -501,7 +504,8 @@ impl Daemon {
     /// Returns the default join tokens.
     pub async fn join_tokens(&self) -> Result<Tokens, CallError> {
         let manager = self.manager()?;
-        // Wait for pending rotations, so that the tokens are not invalid a moment later.
+        // Wait for pending token rotations, so that the returned tokens do not become invalid a
+        // moment later.
         manager.settled().await?;
         let (cluster, own) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
@@ -519,7 +523,8 @@ impl Daemon {
         })
     }
 
-    /// Waits for an init, join, leave, unlock or other role change; returns whether one was running.
+    /// Waits for any init, join, leave, unlock or other role change to finish. Returns whether one
+    /// was in progress.
     pub(crate) async fn finish_role_change(&self) -> bool {
         let is_running = self.founding.try_lock().is_err();
         drop(self.founding.lock().await);
@@ -528,13 +533,14 @@ impl Daemon {
 
     /// Stops the tasks, then consensus, then secret delivery.
     pub async fn shutdown(self: Arc<Self>) {
-        // A role change that is in progress finishes first, so that its tasks are stopped, too.
+        // Wait for any role change in progress, so that the tasks that it starts are also stopped.
         let alone = self.founding.lock().await;
         self.stop_worker(WorkerControl::Stop).await;
         self.wind_down().await;
         tokio::join!(self.node_runtime.stop(), self.callers.stop(), self.tasks.stop());
         drop(alone);
-        // The file system stops with this daemon, so do not pass it to the next one.
+        // The secrets file system stops with this daemon, so the supervisor must not pass it to the
+        // next daemon.
         self.config.inheritance.supervisor.forget(FILES);
         let delivery = Arc::into_inner(self).and_then(|daemon| Arc::into_inner(daemon.delivery));
         if let Some(delivery) = delivery {
@@ -571,8 +577,8 @@ impl Daemon {
     }
 }
 
-/// Waits until all other references to the manager are dropped. Its files stay open, and its audit
-/// log is written, until then.
+/// Waits until all other references to the manager are dropped. Until then, the manager keeps its
+/// files open and may still write to its audit log.
 async fn wait_until_released(manager: Arc<Manager>) {
     let gone = async {
         while Arc::strong_count(&manager) > 1 {

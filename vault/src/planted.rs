@@ -3,7 +3,7 @@
 
 use coffer_core::planted::{Bug, plant, simulate_level};
 
-/// Reads these variables once, at the beginning of startup.
+/// Reads `COFFER_PLANTED` and `COFFER_PLANTED_LEVEL`. Called once, at the beginning of startup.
 ///
 /// # Panics
 /// Panics if there is no bug with that name, because the test would then prove nothing.

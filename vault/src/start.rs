@@ -90,7 +90,7 @@ enum StartError {
         "mounting volumes for the Docker Engine requires root: remove either --volumes or --rootless"
     )]
     RootlessVolumes,
-    #[error("serving the socket failed")]
+    #[error("cannot serve the API socket")]
     Serve(#[source] tonic::transport::Error),
 }
 
@@ -141,7 +141,7 @@ fn run(args: Args) -> Result<(), StartError> {
     // threads would only add handoffs.
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    // Honor tokio's variable, which lets tests on a small machine simulate a large one.
+    // Honor `TOKIO_WORKER_THREADS`, which lets tests on a small machine simulate a large one.
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         runtime.worker_threads(cpus.div_ceil(2));
     }
@@ -235,7 +235,8 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     served.map_err(StartError::Serve)
 }
 
-/// Returns the volumes, which require root, and whether to serve them to Docker.
+/// Returns the volume service, and whether to offer it to Docker. A rootless daemon has no volume
+/// service.
 fn volumes_of(
     args: &Args,
     is_rootless: bool,
@@ -309,7 +310,7 @@ fn start_delivery(
         (Err(_), Some(DeliveryMethod::Tmpfs)) => false,
         (Err(error), None) => {
             tracing::warn!(
-                "delivering secrets as files in memory, so opens are neither checked nor logged: {error}"
+                "delivering secrets as in-memory files, so access to them is neither checked nor logged: {error}"
             );
             false
         }
@@ -350,7 +351,7 @@ fn shutdown_signal() -> Result<impl Future<Output = ()>, StartError> {
             tokio::select! {
                 _ = terminate.recv() => return,
                 _ = interrupt.recv() => return,
-                // Log rotation tools often send SIGHUP, which must not stop the vault.
+                // Log rotation tools often send SIGHUP, which must not stop the daemon.
                 _ = hangup.recv() => tracing::info!("SIGHUP has no effect: there is nothing to reload"),
             }
         }
@@ -364,7 +365,8 @@ async fn drain(begun: oneshot::Receiver<()>, daemon: &Daemon) {
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(DRAIN).await;
-    // A role change is never interrupted, and its call gets time to respond and be audited.
+    // Never interrupt a role change. If one was in progress, allow extra time for its call to
+    // respond and be audited.
     if daemon.finish_role_change().await {
         tokio::time::sleep(DRAIN).await;
     }

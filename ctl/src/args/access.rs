@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn object_takes_name_only_for_named_kinds() {
+    fn object_name_is_rejected_for_nameless_kinds() {
         for (text, expected) in [
             ("secret/shop-db", Ok((Kind::Secret, "shop-db".to_owned()))),
             ("secret", Ok((Kind::Secret, "*".to_owned()))),

@@ -30,10 +30,10 @@ pub(crate) fn parse_ratio(text: &str) -> Result<u32, ParseArgError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_number = format!("{whole}{fraction}").bytes().all(|byte| byte.is_ascii_digit());
     if whole.is_empty() || fraction.len() > 3 || !is_number {
-        return Err(ParseArgError::Share);
+        return Err(ParseArgError::Ratio);
     }
-    let permille = format!("{whole}{fraction:0<3}").parse().map_err(|_| ParseArgError::Share)?;
-    if permille > 1_000 { Err(ParseArgError::Share) } else { Ok(permille) }
+    let permille = format!("{whole}{fraction:0<3}").parse().map_err(|_| ParseArgError::Ratio)?;
+    if permille > 1_000 { Err(ParseArgError::Ratio) } else { Ok(permille) }
 }
 
 /// Parses a decimal number and multiplies it by `factor`, rounding down.
@@ -91,11 +91,11 @@ mod tests {
             ("0.25", Ok(250)),
             ("1.0", Ok(1_000)),
             ("0.001", Ok(1)),
-            ("1.001", Err(ParseArgError::Share)),
-            ("0.0001", Err(ParseArgError::Share)),
-            (".5", Err(ParseArgError::Share)),
-            ("-0", Err(ParseArgError::Share)),
-            ("", Err(ParseArgError::Share)),
+            ("1.001", Err(ParseArgError::Ratio)),
+            ("0.0001", Err(ParseArgError::Ratio)),
+            (".5", Err(ParseArgError::Ratio)),
+            ("-0", Err(ParseArgError::Ratio)),
+            ("", Err(ParseArgError::Ratio)),
         ] {
             assert_eq!(parse_ratio(text), expected, "{text:?}");
         }

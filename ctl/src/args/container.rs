@@ -217,8 +217,8 @@ impl SharedContainerArgs {
         put(&mut options.is_read_only, self.read_only);
         put(&mut options.init, self.init.map(Some));
         let (privileges, add, drop) = (&mut options.privileges, self.cap_add, self.cap_drop);
-        // Keep each capability on only one list, so the latest change wins. Names are normalized
-        // because other clients may spell them differently.
+        // Remove each capability from both lists before adding it to one, so that the latest change
+        // wins. Normalize the stored names first, because other clients may spell them differently.
         let is_named =
             |known: &String| add.iter().chain(&drop).any(|one| *one == capability(known));
         privileges.added.retain(|known| !is_named(known));

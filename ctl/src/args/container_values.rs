@@ -134,7 +134,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
             (volume.name, volume.labels) = (source, Labels::parse(typed.volume_labels)?);
             Source::Volume(volume)
         }
-        "tmpfs" if !source.is_empty() => return Err(other("source", "bind and volume")),
+        "tmpfs" if !source.is_empty() => return Err(other("source", "bind or volume")),
         "tmpfs" => {
             let (bytes, mode) = typed.tmpfs.unwrap_or_default();
             Source::Tmpfs { bytes, mode }
@@ -296,7 +296,7 @@ mod tests {
             ("target=/a,tmpfs-size=1m", "'tmpfs-...' only applies to mounts of type tmpfs"),
             (
                 "type=tmpfs,source=/a,target=/a",
-                "'source' only applies to mounts of type bind and volume",
+                "'source' only applies to mounts of type bind or volume",
             ),
         ] {
             assert_eq!(parse_mount(text).unwrap_err().to_string(), expected, "{text}");

@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
-/// The value that removes all external CAs, so that the managers sign again.
+/// The value that removes all external CAs, so that the managers go back to signing certificates
+/// themselves.
 const NONE: &str = "none";
 
 /// A CA that signs certificates instead of the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExternalCa {
-    /// The signing endpoint, or `None` if the managers should sign.
+    /// The URL of the CA's signing endpoint, or `None` if the managers should sign certificates
+    /// themselves.
     pub(crate) url: Option<String>,
     /// The root certificate that the CA signs with.
     pub(crate) certificate: Option<PathBuf>,

@@ -15,7 +15,7 @@ const NAME_WIDTH: usize = 12;
 /// The width that remains for a summary on a terminal with 80 columns.
 const SUMMARY_WIDTH: usize = 66;
 
-/// Replaces the flat list of commands in the help with the groups.
+/// Replaces clap's flat list of commands in `coffer --help` with a grouped list.
 pub(super) fn group_commands(root: Command) -> Command {
     let mut lines = vec!["{about}\n\n{usage-heading} {usage}".to_owned()];
     for (title, names) in GROUPS {

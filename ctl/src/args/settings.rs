@@ -202,8 +202,8 @@ impl SettingArgs {
 }
 
 impl HealthArgs {
-    /// Applies the health check flags. Timing flags without a command are left for the daemon to
-    /// reject.
+    /// Applies the health check flags. Timing flags without a health check command are sent anyway,
+    /// and the daemon rejects them.
     fn apply(self, task: &mut TaskSpec) {
         if self.no_healthcheck {
             task.health = None;

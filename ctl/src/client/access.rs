@@ -44,7 +44,8 @@ impl Client {
         self.request(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
     }
 
-    /// Returns the holders of a permission, and whether the list was truncated.
+    /// Returns the identities and groups that have a permission, and whether the list was
+    /// truncated.
     pub(crate) async fn who(
         &self,
         (verb, kind, name): (Verb, Kind, &str),
@@ -112,7 +113,8 @@ impl Client {
         self.request(self.access().remove(request)).await.map(drop)
     }
 
-    /// Returns the login line for existing users. With `rotate`, first rotates the API root.
+    /// Returns the login line for existing users. If `rotate` is set, the API root CA is rotated
+    /// first.
     pub(crate) async fn login_line(&self, addr: String, rotate: bool) -> Result<String, CallError> {
         let request = v1::LoginLineRequest { addr, rotate };
         non_empty(self.request(self.access().login_line(request)).await?.line, "the login line")

@@ -1,4 +1,4 @@
-//! Audit calls. The commands display the protocol messages directly.
+//! Calls for querying and verifying the audit log. They return the protobuf messages unchanged.
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_client::AuditClient;
@@ -19,12 +19,12 @@ impl Client {
     ) -> Result<ResponseStream<v1::AuditAnswer, Option<Answer>>, CallError> {
         let (mut audit, follow) = (AuditClient::new(self.channel.clone()), query.follow);
         let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
-        // A search may scan the whole log before it finds a match.
+        // Use a long timeout, because a search may scan the whole log before it finds a match.
         Ok(ResponseStream::new(&self.host, stream, follow, |one| Ok(one.answer))
             .with_min_timeout(VERIFY_DEADLINE))
     }
 
-    /// Asks the managers to verify all of their records.
+    /// Asks the managers to verify the integrity of their audit logs.
     pub(crate) async fn verify_audit(
         &self,
         opens: bool,

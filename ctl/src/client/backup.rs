@@ -17,7 +17,8 @@ use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES};
 
-/// The identity or passphrase that decrypts a backup. Only one of them is set.
+/// The credential that decrypts a backup: an age identity (private key) or a passphrase. Only one
+/// of the two is set.
 pub(crate) struct BackupKey {
     pub(crate) identity: Zeroizing<Vec<u8>>,
     pub(crate) passphrase: Zeroizing<Vec<u8>>,
@@ -106,7 +107,7 @@ impl Client {
         Ok(())
     }
 
-    /// Requests an encrypted backup, and returns its header and data stream.
+    /// Requests an encrypted backup, and returns its header and a stream of its contents.
     pub(crate) async fn save_backup(
         &self,
         recipients: Vec<String>,
@@ -127,7 +128,7 @@ impl Client {
         Ok((header(first.header)?, BackupBytes(answers)))
     }
 
-    /// Returns a backup's header.
+    /// Has the daemon decrypt the start of a backup file, and returns the backup's header.
     pub(crate) async fn inspect_backup(
         &self,
         key: BackupKey,
@@ -164,7 +165,7 @@ impl Client {
         Ok(RestoreResult { header: header(found)?, node_id, recovery_epoch, unlock_key })
     }
 
-    /// Sends a file with its key.
+    /// Streams a backup file and its decryption key to the `Backup` method named `call`.
     async fn send_file<R: prost::Message + Bounded + Default + 'static>(
         &self,
         call: &str,

@@ -19,7 +19,7 @@ impl Client {
     ) -> Result<Vec<Certificate>, CallError> {
         let (limit, before) = (limit.unwrap_or(0), before.unwrap_or(0));
         let request = v1::CertificateLogRequest { limit, before };
-        // This can be slow, because older entries come from the audit log.
+        // Use a long timeout, because the daemon reads older entries from the audit log.
         let mut client = self.certificates_client();
         let answer = self.request_within(VERIFY_DEADLINE, client.log(request)).await?;
         Ok(answer.certificates)

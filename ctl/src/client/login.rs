@@ -12,8 +12,9 @@ use crate::host::Host;
 use crate::session::Session;
 pub(crate) use coffer_proto::v1::{LoginRequest, LoginResponse};
 
-/// A client for registering a session key with a context's managers. It pins `root` rather than the
-/// context's certificate, because only the digest is known on a first login.
+/// A client for registering a session key with a context's managers. It verifies them against the
+/// digest in `root` rather than the context's root certificate, because the first login only knows
+/// the digest.
 pub(crate) struct LoginClient<'a> {
     pub(crate) context: &'a Context,
     pub(crate) root: RootDigest,
@@ -24,13 +25,13 @@ pub(crate) struct LoginClient<'a> {
 pub(crate) struct ManagerResponse<T> {
     pub(crate) answer: T,
     pub(crate) addr: String,
-    /// The API root in PEM.
+    /// The API root certificate, in PEM format.
     pub(crate) root: String,
 }
 
 impl LoginClient<'_> {
-    /// Requests a login challenge from the first reachable manager, along with the OIDC provider's
-    /// settings if one is named.
+    /// Requests a login challenge from the first reachable manager. If `provider` is set, the
+    /// response also includes that OIDC provider's settings.
     pub(crate) async fn challenge(
         &self,
         provider: Option<String>,
@@ -45,14 +46,15 @@ impl LoginClient<'_> {
         Ok(ManagerResponse { answer, addr, root })
     }
 
-    /// Registers the key as a session. Uses the manager that issued the challenge, if any, since no
-    /// other would accept it. Otherwise uses the first reachable manager.
+    /// Registers the session key with a manager. If the login answers a challenge, `challenger` is
+    /// the address of the manager that issued it, since no other manager would accept the answer.
+    /// Otherwise the first reachable manager is used.
     pub(crate) async fn log_in(
         &self,
-        asked: Option<String>,
+        challenger: Option<String>,
         request: LoginRequest,
     ) -> Result<ManagerResponse<LoginResponse>, CallError> {
-        let addrs = asked.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
+        let addrs = challenger.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
         let ManagerResponse { answer: client, addr, root } = self.connect(&addrs).await?;
         let answer =
             client.request(async { client.access().login(request).await.map_err(refusal) }).await?;
@@ -72,8 +74,8 @@ impl LoginClient<'_> {
     }
 }
 
-/// Keeps a rejected login from being reported as an expired session, so that the user sees the
-/// manager's message.
+/// Converts `Unauthenticated` to `PermissionDenied`. Otherwise a rejected login would be reported
+/// as an expired session, and the user would not see the manager's message.
 fn refusal(status: Status) -> Status {
     match status.code() {
         Code::Unauthenticated => Status::permission_denied(status.message()),

@@ -32,8 +32,8 @@ impl Client {
         self.request_within(JOIN_DEADLINE, swarm.join(request)).await
     }
 
-    /// Previews `--force-new-cluster`, returning the data that it would keep and the other managers
-    /// that still respond.
+    /// Does a dry run of `--force-new-cluster`. Returns how recent this manager's data is, and
+    /// whether each of the other managers is reachable.
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RemainsFound, CallError> {
         let request = v1::InitRequest { only_ask: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
@@ -51,7 +51,8 @@ impl Client {
         .0)
     }
 
-    /// Leaves the cluster, and returns whether the other managers still count this one.
+    /// Leaves the cluster. Returns `true` if this manager could not reach the other managers, so
+    /// they still count it as a member.
     pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
         let mut swarm = self.swarm();
         let left =
@@ -96,14 +97,16 @@ impl Client {
         let request =
             UpdateNodeRequest { reference: self.resolve_self(reference).await?, ..change };
         if request.role.is_some() {
-            // The command shows its own progress.
+            // Suppress the slow-response notice, because a role change has its own progress
+            // display.
             self.has_warned.store(true, Ordering::Relaxed);
         }
         self.request_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
         Ok(())
     }
 
-    /// Confirms the hostname and engine labels in `seen`.
+    /// Confirms a node's hostname and engine labels, with the values that the operator saw in
+    /// `seen`.
     pub(crate) async fn confirm_node(&self, seen: &Node) -> Result<(), CallError> {
         let request = v1::ConfirmNodeRequest {
             reference: seen.id.clone(),

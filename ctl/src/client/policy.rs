@@ -12,7 +12,7 @@ use crate::limits::PAGES_MAX;
 pub(crate) use coffer_proto::v1::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 
 impl Client {
-    /// Creates a role request and returns it with some of its possible approvers.
+    /// Creates a role request. Returns the request and some of the identities that can approve it.
     pub(crate) async fn request_role(
         &self,
         role: Role,
@@ -28,7 +28,7 @@ impl Client {
         Ok((made, answer.approvers))
     }
 
-    /// Lists all requests that the caller can see.
+    /// Lists all role requests that the caller can see.
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
         let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
@@ -53,8 +53,8 @@ impl Client {
         }
     }
 
-    /// Returns the scope and lines of a consistent policy snapshot. Starts over if access changes
-    /// between pages.
+    /// Exports the access policy, returning its scope and its statements. If the access rules
+    /// change between two pages, the export starts over so that the result is consistent.
     pub(crate) async fn export_policy(
         &self,
         scope: &[Names],

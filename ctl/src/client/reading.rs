@@ -11,15 +11,15 @@ use crate::plaintext::Plaintext;
 
 /// The plaintext of one secret version.
 pub(crate) struct ReadSecret {
-    /// Validated, because it may be used as a file name.
+    /// The secret's name. It has been validated, because it may be used as a file name.
     pub(crate) name: SecretName,
     pub(crate) version_index: u64,
     pub(crate) value: Plaintext,
 }
 
 impl Client {
-    /// Reads as many secrets from the start of `wanted` as fit in one response, and always at least
-    /// one. Each entry is `NAME` or `NAME@VERSION`.
+    /// Reads secrets from the start of `wanted`, where each entry is `NAME` or `NAME@VERSION`.
+    /// Returns as many values as fit in one response, and always at least one.
     pub(crate) async fn read_batch(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
         let one = |typed: &String| {
             let (reference, version) = typed.split_once('@').unwrap_or((typed, ""));

@@ -26,7 +26,8 @@ use tokio_rustls::client::TlsStream;
 use crate::human::os_error;
 use crate::session::Session;
 
-/// The timeout for resolving and connecting to one address. It allows for two lost packets.
+/// The timeout for resolving and connecting to one address. It is long enough for TCP to retransmit
+/// two lost packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The TLS handshake timeout, long enough for a busy manager.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,17 +41,19 @@ const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for t
 pub(super) struct ManagerConnection {
     pub(super) stream: TlsStream<TcpStream>,
     pub(super) addr: String,
-    /// The API root that the manager presented, as PEM.
+    /// The API root certificate that the manager presented, in PEM format.
     pub(super) root: String,
 }
 
-/// The connection errors for all addresses, with a hint.
+/// The error returned when no manager is reachable. It lists why each address failed, and includes
+/// a hint for the user.
 pub(super) struct ConnectError {
     pub(super) reason: String,
     pub(super) advice: &'static str,
 }
 
-/// Connects to the first address whose manager has a certificate from `root`.
+/// Tries each address in order, and connects to the first manager whose certificate was issued by
+/// `root`.
 pub(super) async fn connect(
     addrs: &[String],
     root: RootDigest,
@@ -139,7 +142,8 @@ impl ServerCertVerifier for PinnedVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // Anyone can present the root, so check that it actually signed the leaf.
+        // The root certificate is public, so any server can present it. Check that the root
+        // actually signed the server's certificate.
         let root = self.root_among(others);
         let root = root.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         let mut roots = RootCertStore::empty();
@@ -184,7 +188,7 @@ mod tests {
 
     const NOW_SECS: u64 = 1_800_000_000;
 
-    /// Returns a new cluster's root as PEM, and a manager certificate signed by it.
+    /// Generates a root certificate (as PEM) and a manager certificate signed by that root.
     fn cluster() -> (String, CertificateDer<'static>) {
         let random = random::source();
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);

@@ -12,7 +12,7 @@ use crate::plaintext::Plaintext;
 
 /// The parameters of a root CA rotation.
 pub(crate) struct RootRotationOptions {
-    /// The new root as PEM, or empty to have the managers generate one.
+    /// The new root certificate in PEM format, or empty to have the managers generate one.
     pub(crate) certificate: String,
     pub(crate) key: Option<Plaintext>,
     pub(crate) lifetime_secs: Option<u64>,
@@ -33,7 +33,8 @@ impl Client {
         RootsClient::new(self.channel.clone())
     }
 
-    /// Starts a rotation and returns the managers that it demoted.
+    /// Starts a root CA rotation. Returns the names of any managers that were demoted because they
+    /// were unreachable.
     pub(crate) async fn rotate_root(
         &self,
         wanted: RootRotationOptions,
@@ -56,12 +57,13 @@ impl Client {
         Ok(self.request_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
     }
 
-    /// Aborts the rotation in progress.
+    /// Aborts the root CA rotation that is in progress.
     pub(crate) async fn abort_root(&self) -> Result<(), CallError> {
         self.request(self.roots().abort(v1::AbortRootRequest {})).await.map(drop)
     }
 
-    /// Sets the external CAs for the current root. If the list is empty, the managers sign.
+    /// Sets the external CAs that sign certificates with the current root. If the list is empty,
+    /// the managers sign certificates themselves.
     pub(crate) async fn sign_by(&self, external: Vec<String>) -> Result<(), CallError> {
         self.request(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
     }
@@ -70,7 +72,7 @@ impl Client {
         status(self.request(self.roots().status(v1::RootStatusRequest {})).await?)
     }
 
-    /// Streams the root CA status, starting with the current one.
+    /// Streams changes to the root CA's status, starting with the current status.
     pub(crate) async fn watch_root(
         &self,
     ) -> Result<ResponseStream<RootStatusResponse, RootStatusResponse>, CallError> {

@@ -27,11 +27,11 @@ use crate::random;
 pub(crate) struct CreateOptions {
     pub(crate) labels: Labels,
     pub(crate) version_limit: Option<NonZeroU32>,
-    /// Empty if the values are not templates.
+    /// The template driver, or empty if the values are not templates.
     pub(crate) template_driver: String,
-    /// Empty if the values are included in the request.
+    /// The plugin that provides the values, or empty if they are included in the request.
     pub(crate) driver: String,
-    /// The refresh interval in seconds, or 0 for never.
+    /// How often to fetch the values from the driver again, in seconds. 0 means never.
     pub(crate) driver_refresh: u32,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Rotation {
     pub(crate) canary: u8,
     /// A custom version label, or empty for none.
     pub(crate) label: String,
-    /// The version index that the object must still have.
+    /// If set, the rotation fails unless the object still has this version index.
     pub(crate) expected: Option<NonZeroU64>,
     /// Whether to skip values that match the current version.
     pub(crate) only_changed: bool,
@@ -52,7 +52,8 @@ pub(crate) struct Rotation {
 
 /// A change to an object's metadata.
 pub(crate) struct MetadataChange {
-    /// The full new set of labels, and the version index that it is based on.
+    /// The complete new set of labels, and the object's version index when the old labels were
+    /// read.
     pub(crate) labels: Option<(Labels, u64)>,
     /// The number of versions to keep.
     pub(crate) version_limit: Option<NonZeroU32>,
@@ -64,7 +65,7 @@ fn value(value: v1::Value) -> Result<v1::Value, CallError> {
     Ok(v1::Value { holders: merged(value.holders), ..value })
 }
 
-/// Merges entries that have the same version and service.
+/// Merges holders that have the same version and service, adding up their counts.
 fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
     holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
     holders.dedup_by(|next, kept| {
@@ -86,19 +87,19 @@ impl Client {
         &self,
         class: Class,
         values: Vec<(String, Plaintext)>,
-        traits: &CreateOptions,
+        options: &CreateOptions,
     ) -> Result<Vec<String>, CallError> {
         let count = values.len();
         let new_value = |(name, value): (String, Plaintext)| v1::NewValue {
             spec: Some(v1::ValueSpec {
                 name,
-                labels: traits.labels.clone(),
-                template_driver: traits.template_driver.clone(),
-                driver: traits.driver.clone(),
-                driver_refresh: traits.driver_refresh,
+                labels: options.labels.clone(),
+                template_driver: options.template_driver.clone(),
+                driver: options.driver.clone(),
+                driver_refresh: options.driver_refresh,
             }),
             value: value.danger_into_bytes(),
-            version_limit: traits.version_limit.map_or(0, NonZeroU32::get),
+            version_limit: options.version_limit.map_or(0, NonZeroU32::get),
         };
         let request = Wiped(v1::CreateValuesRequest {
             values: values.into_iter().map(new_value).collect(),
@@ -112,8 +113,8 @@ impl Client {
         }
     }
 
-    /// Atomically adds a version to each object. Returns the version numbers in order, with 0 for
-    /// skipped objects.
+    /// Atomically adds a version to each object. Returns the new version numbers in order, with 0
+    /// for each object that was skipped because its value is unchanged.
     pub(crate) async fn rotate_secrets(
         &self,
         class: Class,
@@ -182,7 +183,8 @@ impl Client {
         self.change(class, "Remove", request).await
     }
 
-    /// Activates the versions atomically. An empty version means the pending one.
+    /// Atomically activates one version of each object. An empty version string selects the pending
+    /// version.
     pub(crate) async fn activate_versions(
         &self,
         class: Class,
@@ -193,7 +195,7 @@ impl Client {
         self.change(class, "Activate", v1::ActivateValuesRequest { values }).await
     }
 
-    /// Rolls back all objects or none, and returns what happened to each.
+    /// Rolls back the objects atomically, and returns the old and new version of each.
     pub(crate) async fn rollback_secrets(
         &self,
         class: Class,
@@ -204,7 +206,7 @@ impl Client {
         if answer.steps.len() == references.len() {
             Ok(answer.steps)
         } else {
-            Err(invalid_response("it does not say what was rolled back"))
+            Err(invalid_response("the rollback results are incomplete"))
         }
     }
 
@@ -267,8 +269,8 @@ impl Client {
         }
     }
 
-    /// Makes a unary call with `codec`. The two classes differ only in the path, so using the
-    /// generated clients would duplicate every call.
+    /// Makes a unary call with `codec`. Calls for secrets and configs differ only in their gRPC
+    /// path, so using the generated clients would mean writing every call twice.
     async fn request_with_codec<C>(
         &self,
         codec: C,

@@ -20,11 +20,12 @@ fn service(answer: v1::Service) -> Result<Service, CallError> {
     Service::try_from(answer).map_err(|error| invalid_response(error.to_string()))
 }
 
-/// Accessors for a task's states, as ordered values, and for its slot.
+/// Convenience methods for a `Task` message: its states as comparable `TaskState` values, and its
+/// slot.
 pub(crate) trait TaskExt {
     fn current(&self) -> TaskState;
     fn desired(&self) -> TaskState;
-    /// Returns the task's slot, or its node for a global service.
+    /// Returns the task's slot number, or its node ID if the task belongs to a global service.
     fn slot_or_node(&self) -> String;
 }
 
@@ -87,7 +88,7 @@ impl Client {
         service(answer.service.ok_or_else(|| invalid_response("the service is missing"))?)
     }
 
-    /// Returns the containers and units of a volume.
+    /// Returns a volume's status, including the containers and systemd units that use it.
     pub(crate) async fn volume_status(&self, reference: &str) -> Result<VolumeStatus, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
         Ok(self.request(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
@@ -123,7 +124,7 @@ impl Client {
         answer.tasks.into_iter().map(task).collect()
     }
 
-    /// Updates a service's spec, unless the service has changed since `seen`.
+    /// Updates a service's spec. Fails if the service has changed since the caller fetched `seen`.
     pub(crate) async fn update_service(
         &self,
         seen: &Service,
@@ -135,7 +136,8 @@ impl Client {
         Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
     }
 
-    /// Restores a service's previous spec, unless the service has changed since `seen`.
+    /// Restores a service's previous spec. Fails if the service has changed since the caller
+    /// fetched `seen`.
     pub(crate) async fn rollback_service(&self, seen: &Service) -> Result<(), CallError> {
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let request = v1::RollbackServiceRequest { reference, expected };
@@ -146,7 +148,8 @@ impl Client {
         self.remove_volume(reference, false).await
     }
 
-    /// Removes a service. A volume that is in use requires `force`.
+    /// Removes a volume, or any other service. A volume that is in use is removed only if `force`
+    /// is set.
     pub(crate) async fn remove_volume(
         &self,
         reference: &str,
@@ -156,7 +159,8 @@ impl Client {
         self.request(self.services().remove(request)).await.map(|_| ())
     }
 
-    /// Returns how many stopping tasks were killed, and the Docker Engines that have more.
+    /// Kills a service's stopping tasks. Returns the number of tasks killed, and the Docker Engine
+    /// nodes that still have stopping tasks, which Coffer cannot kill.
     pub(crate) async fn kill_tasks(
         &self,
         reference: &str,

@@ -15,10 +15,10 @@ use crate::limits::CALL_DEADLINE;
 /// The metadata key for the time of the newest event that the daemon has discarded.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
-/// An event stream and the extent of its history.
+/// An event stream, along with how far back the daemon's event history goes.
 pub(crate) struct Events {
     pub(crate) stream: ResponseStream<Event, Event>,
-    /// Events up to this time, in Unix nanoseconds, may be missing.
+    /// The time of the newest event that the daemon has discarded, in Unix nanoseconds.
     pub(crate) forgotten_until: i64,
 }
 
@@ -37,7 +37,7 @@ impl<W, T> ResponseStream<W, T> {
         follow: bool,
         read: fn(W) -> Result<T, CallError>,
     ) -> Self {
-        // A followed stream may be idle indefinitely.
+        // Disable the timeout when following, because the next message may take arbitrarily long.
         let time_limit = if follow { Duration::MAX } else { CALL_DEADLINE };
         Self { host: host.clone(), stream, time_limit, read }
     }
@@ -65,8 +65,8 @@ impl<W, T> ResponseStream<W, T> {
 }
 
 impl Client {
-    /// Streams events after an index, or only new events if `after` is `None`. Stops at `until`, if
-    /// set.
+    /// Streams the events after log index `after`, or only new events if it is `None`. The stream
+    /// stops at the time `until`, if that is set.
     pub(crate) async fn events(
         &self,
         after: Option<u64>,

@@ -1,4 +1,4 @@
-//! Calls for join tokens other than the default ones.
+//! Calls for additional join tokens, which exist alongside the default worker and manager tokens.
 
 use coffer_proto::v1::tokens_client::TokensClient;
 use coffer_proto::v1::{self, CreateTokenResponse, Token};

@@ -1,5 +1,5 @@
-//! Notices on standard error that explain why a response is slow. For logs, events and service
-//! watches, this covers only the first response; after that they show their own progress.
+//! Notices on standard error that explain why a response is slow. For streaming calls (logs, events
+//! and service watches), only the wait for the first response gets a notice.
 
 use std::io::{self, IsTerminal};
 use std::pin::pin;
@@ -17,7 +17,7 @@ use crate::out;
 /// How long to wait for a response before printing a notice.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-/// How long to wait for the cluster status before blaming the delay on the daemon itself.
+/// How long to wait for the cluster status before concluding that the daemon itself is slow.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 const FOR_DAEMON: &str = "waiting for the daemon to respond";
@@ -45,8 +45,9 @@ pub(super) async fn warn_slow_connect() {
 }
 
 impl Client {
-    /// Explains a slow response, at most once per client. If the cluster is responsive and the call
-    /// is merely slow, the notice goes only to a terminal, since scripts may parse standard error.
+    /// Prints a notice that explains a slow response, at most once per client. If the cluster is
+    /// healthy and only this call is slow, the notice is printed only to a terminal, since scripts
+    /// may parse standard error.
     pub(super) async fn warn_slow_response(&self) {
         sleep(NOTICE_DELAY).await;
         if self.has_warned.swap(true, Ordering::Relaxed) {

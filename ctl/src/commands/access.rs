@@ -48,8 +48,8 @@ pub(crate) async fn run(choice: &HostSelection, command: AccessCommand) -> Resul
         AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
             let until = end.resolve(clock::now_ns()).unwrap_or(0);
-            let asks = binding.names.is_all() && !yes && io::stdin().is_terminal();
-            grant(host, &binding_of(&binding, until), dry_run, asks).await
+            let needs_confirmation = binding.names.is_all() && !yes && io::stdin().is_terminal();
+            grant(host, &binding_of(&binding, until), dry_run, needs_confirmation).await
         }
         AccessCommand::Revoke(args) => revoke(host, &args).await,
         AccessCommand::Ls(args) => list::list(host, &args).await,
@@ -75,14 +75,15 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
 
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, name } = args;
-    let asks = names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
+    let needs_confirmation =
+        names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
     let until = end.resolve(clock::now_ns()).unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
         Some(binding) => format!("{name} is {}.", display::role_over_names(binding)),
         None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
-    if let Some(binding) = binding.as_ref().filter(|_| asks) {
+    if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
         confirm_all_names(host, binding)?;
     }
     let client = Client::connect(host).await?;
@@ -105,8 +106,13 @@ fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> 
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
 
-/// Prints what a binding covers, and then creates it.
-async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Result<(), Failure> {
+/// Prints which identities and objects a binding would cover, and then creates the binding.
+async fn grant(
+    host: &Host,
+    binding: &Binding,
+    dry_run: bool,
+    needs_confirmation: bool,
+) -> Result<(), Failure> {
     let mut client = Client::connect(host).await?;
     let reach = client.grant(binding, true).await?;
     let people = count(reach.identities, "identity", "identities");
@@ -124,7 +130,7 @@ async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Res
     if dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
-    if asks {
+    if needs_confirmation {
         confirm_all_names(host, binding)?;
         // Reconnect, since the connection may have closed during the prompt.
         client = Client::connect(host).await?;
@@ -187,8 +193,9 @@ async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     done
 }
 
-/// Returns rotation advice for each subject that can access secrets. Errors are ignored so that
-/// they never block a lockout.
+/// Returns a message for each subject that can access secrets, recommending that those secrets be
+/// rotated. Errors are ignored, so that they never prevent a subject from being suspended or
+/// removed.
 async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
@@ -221,11 +228,12 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     client.update_group(&group, &add, &remove).await?;
     out::line(&group)?;
-    // Point out a group without bindings, since a typo in the name creates a new group.
+    // Warn if the group has no bindings. A mistyped group name silently creates a new group, and
+    // this helps the user notice.
     let is_unbound = |one: &client::Subject| one.name == group.as_str() && one.bindings.is_empty();
     if !add.is_empty() && client.subjects().await.is_ok_and(|all| all.iter().any(is_unbound)) {
         out::line(format_args!(
-            "This group has no rights yet: coffer access grant {group} ROLE 'PREFIX-*'"
+            "This group has no roles yet. To grant one, run: coffer access grant {group} ROLE 'PREFIX-*'"
         ))?;
     }
     Ok(())

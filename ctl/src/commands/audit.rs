@@ -58,14 +58,15 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
     .await
 }
 
-/// Shows who read one object.
+/// Shows who has read a secret or config.
 async fn reads(
     host: &Host,
     name: String,
     records: bool,
     mut args: QueryArgs,
 ) -> Result<(), Failure> {
-    // Count grants to services too: a service can print the value, and not every open is recorded.
+    // Also include the calls that give the value to a service, because a service can print the
+    // value and not every file open is recorded.
     const READ_CALLS: [&str; 5] = [
         "Secrets/Read",
         "Configs/Inspect",
@@ -90,7 +91,7 @@ async fn reads(
     readers::summarize(host, query, args.format.as_deref()).await
 }
 
-/// Builds the query. `logs` and `node` are defaults that flags can override.
+/// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let (logs, now) = (if args.changes { &["changes"] } else { logs }, clock::now_ns());
     let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.resolve(now)));
@@ -116,8 +117,8 @@ fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, Audi
     })
 }
 
-/// Prints the matching records. Missing records are reported immediately and make the command fail
-/// at the end, so that partial results never look complete.
+/// Prints the matching records. If the daemon reports that some records are missing, prints a
+/// warning immediately and fails at the end, so that partial results never look complete.
 async fn show(
     host: &Host,
     query: AuditQuery,
@@ -125,7 +126,8 @@ async fn show(
     cursor_file: Option<&Path>,
     warn_at: Option<u32>,
 ) -> Result<(), Failure> {
-    // With a known starting point, -n also limits --follow.
+    // A followed stream never ends normally, unless `-n` is combined with a starting point
+    // (`--since` or a cursor). In that case, it ends after that many records.
     let is_endless =
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
     let mut answers = Client::connect(host).await?.audit(query).await?;
@@ -171,7 +173,7 @@ fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {
     Ok(Some(AuditCursor { numbers: numbers.into_iter().collect() }))
 }
 
-/// Saves the cursor atomically, so that a killed follower does not lose its position.
+/// Saves the cursor atomically, so that the position is not lost if this process is killed.
 fn store_cursor(path: &Path, cursor: AuditCursor) -> Result<(), WriteError> {
     let (numbers, draft) =
         (serde_json::Value::from_iter(cursor.numbers), path.with_added_extension("new"));

@@ -165,8 +165,8 @@ fn print_derivation_notice(passphrase: &[u8]) {
 /// Returns the key derivation notice, if one is needed. Derivation is deliberately slow, to resist
 /// brute-force attacks.
 fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static str> {
-    let is_said = is_terminal && !passphrase.is_empty();
-    is_said.then_some("Deriving the key from the passphrase; this takes a few seconds...")
+    let shows_notice = is_terminal && !passphrase.is_empty();
+    shows_notice.then_some("Deriving the key from the passphrase; this takes a few seconds...")
 }
 
 fn restored_text(restored: &RestoreResult) -> String {
@@ -236,13 +236,13 @@ mod tests {
 
     #[test]
     fn key_derivation_notice_needs_terminal_and_passphrase() {
-        for (passphrase, is_terminal, is_said) in [
+        for (passphrase, is_terminal, shows_notice) in [
             (&b"correct horse"[..], true, true),
             (b"correct horse", false, false),
             (b"", true, false),
         ] {
-            let said = derivation_notice(passphrase, is_terminal);
-            assert_eq!(said.is_some(), is_said, "{passphrase:?} {is_terminal}");
+            let notice = derivation_notice(passphrase, is_terminal);
+            assert_eq!(notice.is_some(), shows_notice, "{passphrase:?} {is_terminal}");
         }
     }
 

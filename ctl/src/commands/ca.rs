@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdict_reports_verified_range() {
+    fn log_verification_reports_range_or_failure() {
         let report = |first, broken: &str| VerifyCertificateLogResponse {
             first,
             count: 9,
@@ -128,8 +128,8 @@ mod tests {
                 ),
             ),
         ] {
-            let said = verdict(report).map_err(|error| error.to_string());
-            assert_eq!(said.as_deref().map_err(String::as_str), expected);
+            let rendered = verdict(report).map_err(|error| error.to_string());
+            assert_eq!(rendered.as_deref().map_err(String::as_str), expected);
         }
     }
 }

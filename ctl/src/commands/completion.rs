@@ -30,7 +30,7 @@ _coffer() {
   if [[ -n "$found" ]]; then compadd -- $found; else _files; fi
 }
 compdef _coffer coffer
-# The first time, zsh calls what it has read as a whole.
+# When zsh autoloads this file, it runs the whole file as _coffer, so call the real function.
 [[ "$funcstack[1]" != _coffer ]] || _coffer "$@"
 "#;
 
@@ -45,8 +45,8 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
     })?)
 }
 
-/// Prints the completions for the last word. Object names are offered only if the cluster is
-/// reachable.
+/// Prints the completions for the last word of a command line. Object names are offered only if the
+/// cluster is reachable.
 pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failure> {
     let begun = typed.last().map_or("", String::as_str);
     let words = match complete::next(&args::command(), typed) {

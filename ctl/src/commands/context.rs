@@ -41,8 +41,8 @@ fn list(choice: &HostSelection, args: &ListArgs) -> Result<(), Failure> {
     Listing { columns: COLUMNS, rows }.print(&format)
 }
 
-/// Returns a context's table cells from local data. The managers may have revoked a login that
-/// looks valid here.
+/// Returns a context's table cells, using only local files. A login that is shown as valid may have
+/// been revoked by the managers.
 fn cells(name: &ContextName) -> [String; 3] {
     let Ok(context) = Context::load(name) else { return ["", "damaged", ""].map(str::to_owned) };
     let login = match Session::load(name) {

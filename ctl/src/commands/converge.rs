@@ -18,7 +18,7 @@ use crate::out;
 use crate::progress::ProgressLine;
 use crate::signals::Signals;
 
-/// Waits for the service, or for Ctrl-C.
+/// Waits until the service converges or the user presses Ctrl-C.
 pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     tokio::select! {
@@ -41,7 +41,8 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     let (mut service, mut tasks) = changes.changed().await?;
     loop {
         for line in progress.observe(&service, &tasks).into_iter().filter(|_| !quiet) {
-            // On a terminal, only errors and obstacles stay on the screen.
+            // On a terminal, progress lines overwrite each other. Errors and scheduling problems
+            // stay on the screen.
             let is_transient = line.starts_with("overall progress:") || line.starts_with("verify:");
             if is_transient { display.show(&line) } else { out::line(line) }?;
         }
@@ -59,7 +60,8 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             Some(at) if at <= Instant::now() => break,
             Some(at) => match timeout_at(at, changes.changed()).await {
                 Ok(changed) => changed?,
-                // A partitioned manager would also send nothing, so fetch the state once more.
+                // No changes arrived during the monitor period. That could also mean that this
+                // manager is partitioned from the others, so fetch the state again to be sure.
                 Err(_) => {
                     changes = client.watch_service(service_id).await?;
                     changes.changed().await?
@@ -74,8 +76,8 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     }
 }
 
-/// Returns a job's outcome once it has no tasks left to run. A job that cannot be scheduled has not
-/// finished.
+/// Returns a job's outcome, or `None` if the service is not a job or still has tasks to run. A job
+/// that cannot be scheduled counts as unfinished.
 fn job_outcome(service: &Service) -> Option<Result<(), ServiceError>> {
     let (job, wanted) = (service.job?, service.desired_tasks);
     if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
@@ -100,7 +102,7 @@ fn paused(service: &Service) -> Option<ServiceError> {
     Some(ServiceError::Paused(what, update.message.clone()))
 }
 
-/// The last progress printed, used to avoid repeating lines.
+/// The most recently printed progress, which is used to avoid printing the same line twice.
 #[derive(Default)]
 struct Progress {
     counted: Option<(u64, u64)>,
@@ -127,7 +129,8 @@ impl Progress {
             let is_new = self.errors.insert(place.clone(), error.clone()).as_ref() != Some(&error);
             lines.extend(is_new.then(|| format!("{place}/{wanted}: {error}")));
         }
-        // A completed task counts as up unless the service always restarts its tasks.
+        // A task that completed successfully counts as running, unless the service's policy is to
+        // always restart its tasks.
         let ends = service.spec.restart.condition != RestartCondition::Always;
         let is_up = |task: &&Task| {
             let runs = task.current() == TaskState::Running && task.desired() == TaskState::Running;
@@ -141,7 +144,7 @@ impl Progress {
         let obstacle = if self.is_complete { "" } else { &service.obstacle };
         if self.obstacle != *obstacle {
             obstacle.clone_into(&mut self.obstacle);
-            lines.extend(Some(self.obstacle.clone()).filter(|said| !said.is_empty()));
+            lines.extend(Some(self.obstacle.clone()).filter(|shown| !shown.is_empty()));
         }
         if self.counted.replace((up, wanted)) == Some((up, wanted)) {
             return lines;
@@ -261,7 +264,8 @@ mod tests {
         assert!(progress.is_complete);
     }
 
-    /// This matters after a rollback, when the stopped tasks match the current spec again.
+    /// After a rollback, the tasks that the update stopped match the current spec again. They must
+    /// not be reported as failures.
     #[test]
     fn stopped_task_is_not_a_failure() {
         for (state, expected) in [(TaskState::Shutdown, 0), (TaskState::Complete, 1)] {
@@ -284,7 +288,7 @@ mod tests {
         let lines = Progress::default().observe(&back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
         assert_eq!(paused(&back), None);
-        let said = paused(&service(1, Some(Stage::Paused))).unwrap().to_string();
-        assert_eq!(said, "service rollback paused: task x");
+        let shown = paused(&service(1, Some(Stage::Paused))).unwrap().to_string();
+        assert_eq!(shown, "service rollback paused: task x");
     }
 }

@@ -1,4 +1,4 @@
-//! `coffer dev`: a one-command demo on a temporary cluster that cleans up after itself.
+//! `coffer dev`: runs a demo on a temporary cluster, and removes the cluster afterward.
 
 mod daemon;
 mod demo;

@@ -26,11 +26,11 @@ pub(crate) enum DoctorError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Grade {
     Fine,
-    /// Working, but could be better or safer.
+    /// The setup works, but could be faster or safer.
     Poor,
-    /// Broken or unsafe.
+    /// The setup is broken or unsafe.
     Bad,
-    /// Could not be checked by this user.
+    /// The check could not be run, usually because this user lacks permission.
     Unseen,
 }
 

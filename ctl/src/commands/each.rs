@@ -5,7 +5,7 @@ use crate::client::CallError;
 use crate::exit::{self, Failure};
 use crate::out;
 
-/// Runs `call` on each reference, and prints the references that succeed.
+/// Calls `call` on each name or ID, and prints each one for which the call succeeded.
 pub(super) async fn print_done(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<(), CallError>,
@@ -20,7 +20,7 @@ pub(super) async fn print_done(
     exit::all(errors)
 }
 
-/// Looks up each reference, collecting the results and errors.
+/// Calls `call` on each name or ID, and returns the results and the errors separately.
 pub(super) async fn find<T>(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<T, CallError>,

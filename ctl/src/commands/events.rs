@@ -1,4 +1,5 @@
-//! `coffer events`: prints one line per change, starting at an index or a time.
+//! `coffer events`: prints one line per change in the cluster, optionally starting from a past log
+//! index or time.
 
 use coffer_proto::v1::Event;
 use serde_json::{Value, json};
@@ -8,7 +9,7 @@ use crate::args::{EventsArgs, Since};
 use crate::client::{CallError, Client, Labels, RejectionKind};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::limits::EVENTS_QUIET;
+use crate::limits::EVENTS_IDLE_TIMEOUT;
 use crate::lines::LineFormat;
 use crate::{clock, human, out};
 
@@ -25,11 +26,11 @@ pub(crate) enum EventsError {
     #[error(
         "{refusal}\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events."
     )]
-    Gone { refusal: String },
+    Discarded { refusal: String },
     #[error("cofferd closed the stream; resume with 'coffer events --since {0}'")]
     Ended(u64),
     #[error("cofferd closed the stream before sending any events; run 'coffer events' again")]
-    EndedAtOnce,
+    EndedBeforeFirstEvent,
 }
 
 /// Prints events until the requested range ends, or indefinitely when following.
@@ -50,12 +51,13 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         out::error_line(text);
     }
     let mut events = found.stream;
-    // Index 0 means "from the oldest event" and is not a real position.
+    // Track the index to resume from if the stream closes. Index 0 means "from the oldest event",
+    // so it is not a real position.
     let mut last = span.after.filter(|after| *after > 0);
     loop {
         let next = match newest {
             None => events.next().await.map_err(explain_out_of_range)?,
-            Some(_) => match timeout(EVENTS_QUIET, events.next()).await {
+            Some(_) => match timeout(EVENTS_IDLE_TIMEOUT, events.next()).await {
                 Ok(next) => next.map_err(explain_out_of_range)?,
                 Err(_) => return Ok(()),
             },
@@ -69,7 +71,8 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         if span.is_over(event.at) {
             return Ok(());
         }
-        // Resume from the previous index, because more events with this index may still be pending.
+        // If the stream closes now, the user must resume from the previous index, because several
+        // events can share an index and some of them may not have arrived yet.
         last = Some(event.index.saturating_sub(1));
         if span.has_begun(event.at) && wanted.accepts(&event) {
             out::line(render_event(&format, &event)?)?;
@@ -80,7 +83,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
 /// The range of events to show. Times are in Unix nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
 struct Span {
-    /// The index to stream after, or `None` for new events only.
+    /// Show the events after this log index. `None` shows only new events.
     after: Option<u64>,
     since: Option<i64>,
     until: Option<i64>,
@@ -119,20 +122,21 @@ impl Span {
 }
 
 fn ended(last: Option<u64>) -> EventsError {
-    last.map_or(EventsError::EndedAtOnce, EventsError::Ended)
+    last.map_or(EventsError::EndedBeforeFirstEvent, EventsError::Ended)
 }
 
 /// Adds a hint to out-of-range errors, and passes other errors through.
 fn explain_out_of_range(error: CallError) -> Failure {
     match &error {
         CallError::Refused { refusal: RejectionKind::OutOfRange, .. } => {
-            EventsError::Gone { refusal: error.to_string() }.into()
+            EventsError::Discarded { refusal: error.to_string() }.into()
         }
         _ => error.into(),
     }
 }
 
-/// An event filter. For each key, an event must match at least one value.
+/// An event filter. For each filter key that was specified, an event must match at least one of the
+/// key's values.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct EventFilter {
     kinds: Vec<String>,

@@ -1,5 +1,5 @@
-//! `coffer export`: writes values to a tar archive that is encrypted locally with age. Plaintext is
-//! never written.
+//! `coffer export`: writes secret values to a tar archive that is encrypted locally with age.
+//! Plaintext is never written to disk.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,7 +21,8 @@ const BLOCK_BYTES: usize = 512;
 /// An error from `coffer export`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum ExportError {
-    /// Holds the recipient's position rather than its text, which might be a private key.
+    /// A recipient is invalid. This holds its position in the list rather than its text, because
+    /// the user may have passed a private key by mistake.
     #[error(
         "recipient {0} is not an age public key (age1...); generate one with 'age-keygen' or 'coffer backup keygen'"
     )]
@@ -32,7 +33,7 @@ enum ExportError {
     Terminal,
     #[error("no secrets to export; 'coffer secret ls' lists the ones you can see")]
     Nothing,
-    #[error("secret {0} is named twice")]
+    #[error("secret {0} is listed more than once")]
     Twice(String),
 }
 
@@ -88,8 +89,8 @@ async fn seal(
     Ok(())
 }
 
-/// Appends one entry. Avoids `tar::Builder`, which would make a failed archive look complete and
-/// would copy values into its own buffer.
+/// Appends one secret to the archive. This avoids `tar::Builder`, which copies values into its own
+/// buffer and writes the end-of-archive marker on drop, making a failed export look complete.
 fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
     let value = read.value.expose();
     let mut header = tar::Header::new_ustar();

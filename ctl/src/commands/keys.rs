@@ -1,6 +1,7 @@
 //! `coffer swarm rotate-keys`: starts a rotation of the data key, and shows its progress.
 //!
-//! The key's epoch is not shown. It is an identifier with random gaps, but would look like a count.
+//! The key's epoch is not shown. Epochs increase by random steps, so users would misread one as the
+//! number of rotations.
 
 use coffer_proto::v1::KeyStatus;
 

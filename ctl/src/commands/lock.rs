@@ -11,7 +11,7 @@ use crate::host::{Host, ReadConsistency};
 use crate::plaintext::ReadError;
 use crate::{out, prompt};
 
-/// The input limit, well above an unlock key's 52 characters.
+/// The maximum number of bytes read from standard input. An unlock key has only 52 characters.
 const KEY_BYTES_MAX: usize = 1_024;
 
 const MAY_BE_OLD: &str = "The managers have no quorum, so this is the last key known to this manager. It may be stale if the key was rotated while this manager was offline.";
@@ -50,7 +50,8 @@ fn unlock_text(key: &str) -> String {
     )
 }
 
-/// Prints a pending key with its instructions after `preface`, and then activates it.
+/// Prints `preface`, a pending unlock key and instructions for using it, and then activates the
+/// key.
 pub(crate) async fn print_and_activate(
     client: &Client,
     preface: &str,
@@ -73,7 +74,7 @@ async fn activate_if_printed(
     Ok(activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?)
 }
 
-/// Finishes `swarm update --autolock`. There is a key if autolock is being turned on.
+/// Finishes `swarm update --autolock`. `key` is the new unlock key if autolock is being turned on.
 pub(crate) async fn finish_update(client: &Client, key: Option<PendingKey>) -> Result<(), Failure> {
     if let Some(key) = &key {
         print_and_activate(client, "", key).await?;
@@ -81,7 +82,8 @@ pub(crate) async fn finish_update(client: &Client, key: Option<PendingKey>) -> R
     wait_for_disks(client, key.is_some()).await
 }
 
-/// Waits for the managers' disks, and names the managers that have not confirmed the change.
+/// Waits for the managers to apply an autolock change to their disks, and lists any managers that
+/// have not confirmed it.
 async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
     let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
     if is_first_key {
@@ -121,7 +123,8 @@ pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result
     };
     let previous = active.as_ref().filter(|active| !rotate && **active != pending.text);
     if quiet && let Some(active) = previous {
-        // A script that pipes the key into `swarm unlock` needs the active key, and stores nothing.
+        // With `--quiet`, the caller is probably a script that pipes the key into `swarm unlock`.
+        // It needs the active key and would not save a new one, so leave the new key pending.
         print("", active)?;
         out::error_line(STILL_PENDING);
         return Ok(());
@@ -140,9 +143,9 @@ pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result
     wait_for_disks(&client, active.is_none()).await
 }
 
-/// Returns the cluster's unlock keys. Without a leader, falls back to this manager's copy of the
-/// active key, which may be needed to unlock the other managers. A pending key cannot be activated
-/// then.
+/// Returns the cluster's unlock keys. If there is no leader, returns this manager's local copy of
+/// the active key, which may be needed to unlock the other managers. In that case any pending key
+/// is omitted, because it cannot be activated without a leader.
 async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallError> {
     tokio::select! {
         biased;
@@ -155,7 +158,8 @@ async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallErro
     Ok(UnlockKeys { pending: None, ..keys })
 }
 
-/// Unlocks this node's manager. The key comes from the terminal or standard input, never from an argument.
+/// Unlocks this manager. The key is read from the terminal or standard input, never from a
+/// command-line argument.
 pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     match client.status().await {

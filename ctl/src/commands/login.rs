@@ -27,14 +27,15 @@ use crate::{human, out, plaintext, prompt};
 use program::{Credential, CredentialError};
 pub(super) use program::{JWT_VARIABLE, POD_FOLDER};
 
-/// Retry delays for unattended logins, which ride out a leader election or an issuer key fetch.
+/// The delays between retries of an unattended login. Together they are long enough for a leader
+/// election, or for the manager to fetch an issuer's keys.
 const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
 /// The method used to authenticate a session key.
 enum LoginMethod {
     Ssh,
-    /// OIDC with the named provider, or with the only one if the name is empty.
+    /// Log in through the named OIDC provider. An empty name selects the cluster's only provider.
     Oidc(String),
     Program(Credential),
 }
@@ -66,7 +67,7 @@ pub(crate) async fn login(choice: &HostSelection, mut args: LoginArgs) -> Result
         return create_session(known, root, &args, "").await.map(drop);
     };
     let line = read_line(&typed)?;
-    let name = args.name.as_deref().or_else(|| choice.typed_context());
+    let name = args.name.as_deref().or_else(|| choice.context_flag());
     let code = line.code.as_ref().map(code_text).unwrap_or_default();
     let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
     context::set_current(Some(&name))?;
@@ -94,8 +95,8 @@ fn read_line(typed: &str) -> Result<LoginLine, Failure> {
     Ok(LoginLine::parse(str::from_utf8(&bytes).map_err(|_| LoginLineError)?.trim())?)
 }
 
-/// Builds the context for a login line, with only that line's address. A context with a different
-/// root is replaced only if it is named explicitly.
+/// Builds a context from a login line, with the line's address as its only address. An existing
+/// context with a different API root is replaced only if the user named that context explicitly.
 fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure> {
     let all: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
     let same = all.iter().find(|known| RootDigest::of(&known.root) == line.root);
@@ -170,8 +171,9 @@ async fn create_session(
     Ok(context.name)
 }
 
-/// Picks the login method. Flags take precedence, then the context's last interactive method, then
-/// machine credentials. Invitations never use auto-detected machine credentials.
+/// Picks the login method. Flags take precedence, followed by the method that the context last used
+/// (SSH or OIDC), and then by machine credentials found in the environment. An invitation is never
+/// redeemed with credentials from the environment.
 fn login_method(
     args: &LoginArgs,
     context: &Context,
@@ -195,13 +197,13 @@ fn login_method(
 
 async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
-    let entrance = LoginClient { context, root, session: &session };
-    let ManagerResponse { answer: asked, addr, .. } = entrance.challenge(None).await?;
+    let login_client = LoginClient { context, root, session: &session };
+    let ManagerResponse { answer: asked, addr, .. } = login_client.challenge(None).await?;
     let message = coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
     let (ssh_signature, code) = (ssh::sign(&context.ssh_key, &message)?, code.to_owned());
     let request =
         LoginRequest { challenge: asked.challenge, ssh_signature, code, ..LoginRequest::default() };
-    let answered = entrance.log_in(Some(addr), request).await;
+    let answered = login_client.log_in(Some(addr), request).await;
     Ok((session, answered.map_err(|error| refused(error, &context.ssh_key))?))
 }
 
@@ -213,19 +215,19 @@ async fn by_oidc(
     port: u16,
 ) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
-    let entrance = LoginClient { context, root, session: &session };
-    let asked = entrance.challenge(context.provider.clone()).await?;
+    let login_client = LoginClient { context, root, session: &session };
+    let asked = login_client.challenge(context.provider.clone()).await?;
     let issuer = asked.answer.provider.ok_or(LoginError::NoOidc)?;
     let (jwt, code) = (oidc::id_token(&issuer, &digest, port).await?, code.to_owned());
     let provider = Some(issuer.name);
     let request = LoginRequest { jwt, provider: provider.clone(), code, ..LoginRequest::default() };
-    let answered = entrance.log_in(Some(asked.addr), request).await?;
+    let answered = login_client.log_in(Some(asked.addr), request).await?;
     context.provider = provider;
     Ok((session, answered))
 }
 
-/// Logs in with machine credentials. Each attempt uses a new key, since an attempt whose response
-/// was lost may have registered its key.
+/// Logs in with machine credentials. Each attempt uses a new session key, because an earlier
+/// attempt may have registered its key even though the response was lost.
 async fn as_program(
     context: &Context,
     root: RootDigest,
@@ -235,10 +237,10 @@ async fn as_program(
     let mut pauses = RETRY_DELAYS.into_iter();
     loop {
         let (session, _) = Session::generate()?;
-        let entrance = LoginClient { context, root, session: &session };
+        let login_client = LoginClient { context, root, session: &session };
         let identity = args.identity.as_ref().map(ToString::to_string);
-        let request = LoginRequest { identity, ..credential.request(&entrance).await? };
-        match (entrance.log_in(None, request).await, pauses.next()) {
+        let request = LoginRequest { identity, ..credential.request(&login_client).await? };
+        match (login_client.log_in(None, request).await, pauses.next()) {
             (
                 Err(
                     CallError::Broken { .. }
@@ -278,9 +280,9 @@ fn refused(error: CallError, key: &Path) -> Failure {
     }
 }
 
-/// Orders a context's addresses. The manager that responded comes first, since the Docker CLI uses
-/// that one. The cluster's current addresses follow, and then the old ones, because the login
-/// line's address may be the only route through a firewall.
+/// Orders a context's addresses. The manager that responded comes first, because the Docker CLI
+/// uses only the first address. The cluster's current addresses come next. The previously saved
+/// addresses are kept at the end, because one of them may be the only route through a firewall.
 fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String> {
     let others = others.into_iter().filter(|addr| is_addr(addr)).take(ADDRS_MAX / 2);
     let mut addrs = vec![answered];
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_deduplicated_with_responder_first() {
+    fn responding_manager_is_listed_first_without_duplicates() {
         let all = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
         let others = all(&["c:1", "$(reboot):1", "b:1"]);
         assert_eq!(addrs("b:1".to_owned(), &all(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);

@@ -13,9 +13,10 @@ use crate::{clock, human, out};
 /// Prints log lines until the stream ends. Lines from a task's standard error go to standard error.
 pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    // Fetch the service first for its name and slot width, which the log lines do not provide.
+    // Fetch the service first. The line prefix needs its name and replica count, which the log
+    // lines do not include.
     let service = client.inspect_service(&args.reference).await?;
-    let look = LogStyle {
+    let style = LogStyle {
         service: service.spec.name.to_string(),
         widest_slot: service.spec.replicas.to_string().len(),
         with_ids: !args.no_task_ids,
@@ -28,7 +29,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
         if args.format.is_json() {
             out::line(json!({
                 "Time": human::rfc3339(line.at),
-                "Service": look.service,
+                "Service": style.service,
                 "Slot": line.slot,
                 "Task": line.task_id,
                 "Node": line.node_hostname,
@@ -36,7 +37,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
                 "Line": String::from_utf8_lossy(&line.line),
             }))?;
         } else {
-            out::log_line(is_stderr, &look.prefix(&line), &line.line)?;
+            out::log_line(is_stderr, &style.prefix(&line), &line.line)?;
         }
     }
     Ok(())
@@ -83,8 +84,9 @@ mod tests {
             (10, false, false, "web.10@host    | "),
             (10, false, true, "1970-01-01T00:00:01.5Z web.10@host    | "),
         ] {
-            let look = LogStyle { service: "web".to_owned(), widest_slot: 2, with_ids, timestamps };
-            assert_eq!(look.prefix(&line(slot)), expected, "slot {slot}");
+            let style =
+                LogStyle { service: "web".to_owned(), widest_slot: 2, with_ids, timestamps };
+            assert_eq!(style.prefix(&line(slot)), expected, "slot {slot}");
         }
     }
 }

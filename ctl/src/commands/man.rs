@@ -11,7 +11,7 @@ use clap_mangen::roff::{Roff, roman};
 use crate::args;
 use crate::exit::Failure;
 
-/// `make uninstall` recognizes our pages by this line.
+/// A comment at the top of each man page. `make uninstall` uses it to recognize Coffer's pages.
 const MARK: &str = ".\\\" Written by coffer man.\n";
 
 /// Writes a page for each visible command into an existing directory.
@@ -38,7 +38,7 @@ fn commands() -> Vec<Command> {
 
 fn page(command: Command) -> io::Result<Vec<u8>> {
     let mut end = Roff::new();
-    // The library would join the lines of the examples into one paragraph.
+    // Render the examples here, because `clap_mangen` would join their lines into one paragraph.
     if let Some(examples) = command.get_after_help() {
         end.control("SH", ["NOTES"]).control("nf", []).text([roman(examples.to_string())]);
         end.control("fi", []);

@@ -152,7 +152,7 @@ async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Resu
     Ok(())
 }
 
-/// Updates a node and prints its reference.
+/// Updates a node, and prints the name or ID that the user passed.
 pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
     let availability =
         |word: String| Availability::from_word(&word).ok_or(NodeError::Availability(word));

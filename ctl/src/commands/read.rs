@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::{out, private_file};
 
-/// The conventional shell exit codes.
+/// The exit codes that shells use for a command that cannot be run or is not found.
 const CODE_CANNOT_RUN: u8 = 126;
 const CODE_NOT_FOUND: u8 = 127;
 
@@ -26,7 +26,7 @@ enum DeliveryError {
     Terminal,
     #[error("the value of {0} is not text: write it to a file with -o FILE")]
     NotText(String),
-    #[error("the variable {0} is given twice")]
+    #[error("the variable {0} is specified more than once")]
     Twice(String),
     #[error(
         "the value of {0} contains a NUL byte and cannot be an environment variable; use 'coffer secret read {0} -o FILE'"
@@ -34,8 +34,8 @@ enum DeliveryError {
     ZeroByte(String),
 }
 
-/// Writes one value unchanged. The terminal check comes first, so that a refused command is not
-/// audited as a read.
+/// Writes a secret's value to a file or standard output. The check for a terminal happens before
+/// the value is fetched, so that a rejected command is not recorded as a read in the audit log.
 pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failure> {
     let is_screen = args.output.is_none() && io::stdout().is_terminal();
     if is_screen && !args.show {

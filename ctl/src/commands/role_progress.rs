@@ -1,4 +1,5 @@
-//! Shows what a promotion, a demotion or a manager's join is waiting for.
+//! Progress display for role changes. It shows why a promotion, a demotion or a new manager's join
+//! has not finished yet.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,8 +10,8 @@ use crate::client::Client;
 use crate::host::Host;
 use crate::progress::ProgressLine;
 
-/// A change that finishes within this time shows no progress.
-const QUIET_FOR: Duration = Duration::from_secs(2);
+/// How long to wait before showing progress, so that quick changes print nothing.
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs a call that changes a node's role, and meanwhile shows what it is waiting for.
@@ -23,9 +24,9 @@ pub(crate) async fn show<T>(host: &Host, node: &str, call: impl Future<Output = 
 
 async fn print_obstacles(host: &Host, node: &str) -> Infallible {
     let mut progress = ProgressLine::on_stderr();
-    sleep(QUIET_FOR).await;
+    sleep(PROGRESS_DELAY).await;
     loop {
-        // The call itself reports errors.
+        // Ignore errors while polling. The role change call reports its own errors.
         if let Ok(client) = Client::connect(host).await
             && let Ok(node) = client.inspect_node(node).await
             && !node.role_obstacle.is_empty()

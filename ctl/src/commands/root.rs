@@ -114,7 +114,8 @@ fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
-/// Returns the rotation that moves a new swarm to an external CA, if one was specified.
+/// Returns the options for the root CA rotation that switches a new swarm to an external CA, or
+/// `None` if no external CA was specified.
 pub(crate) fn external_root(
     external: &[ExternalCa],
 ) -> Result<Option<RootRotationOptions>, Failure> {
@@ -143,7 +144,7 @@ pub(crate) async fn change_to(client: &Client, wanted: RootRotationOptions) -> R
 /// Sets the external CAs for the current root.
 pub(crate) async fn sign_by(client: &Client, external: &[ExternalCa]) -> Result<(), Failure> {
     let external = match external {
-        // `none` means that the managers sign.
+        // `none` clears the list, so that the managers sign certificates themselves.
         [ExternalCa { url: None, .. }] => &[],
         external => external,
     };
@@ -183,7 +184,8 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
     }
 }
 
-/// Waits for the rotation to finish. Unless `quiet`, shows its progress and then the root in use.
+/// Waits for the rotation to finish. Unless `quiet` is set, shows its progress and then prints the
+/// resulting root certificate.
 async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
     if quiet {
         let mut changes = client.watch_root().await?;
@@ -203,12 +205,13 @@ fn signer(status: &RootStatusResponse) -> Option<String> {
     (!urls.is_empty()).then(|| format!("Certificates are signed by the external CA at {urls}."))
 }
 
-/// Returns advice on remaining copies of the old key, and on other keys that may need rotating.
+/// Returns notes that tell the operator where copies of the old root key remain, and which other
+/// keys may need to be rotated.
 fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for node in status.away.iter().map(progress::node_name) {
         lines.push(format!(
-            "Manager {node} is down: its disk may hold the old root's key until it is back."
+            "Manager {node} is down: its disk may still contain the old root key until it reconnects."
         ));
     }
     let backups = match Some(status.backup_at).filter(|at| *at > 0) {
@@ -242,9 +245,9 @@ mod tests {
     fn advice_lists_remaining_copies_of_old_key() {
         let away = vec![node("n4", "host")];
         let status = RootStatusResponse { away, ..RootStatusResponse::default() };
-        let said = advice(&status, true).join("\n");
+        let rendered = advice(&status, true).join("\n");
         for part in ["Manager n4 (host) is down", "Earlier backups", "rotate-keys"] {
-            assert!(said.contains(part), "{said}");
+            assert!(rendered.contains(part), "{rendered}");
         }
     }
 }

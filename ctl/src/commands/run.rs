@@ -30,7 +30,7 @@ pub(crate) enum RunError {
     Ended(u8),
     NotStarted(String, u8),
     /// The command's service was removed.
-    Gone,
+    ServiceRemoved,
 }
 
 impl From<RunError> for Failure {
@@ -40,7 +40,7 @@ impl From<RunError> for Failure {
             RunError::NotStarted(why, code) => {
                 Self::new(format_args!("the command was not started: {why}")).with_code(code)
             }
-            RunError::Gone => Self::new("the command's service was removed"),
+            RunError::ServiceRemoved => Self::new("the command's service was removed"),
         }
     }
 }
@@ -71,7 +71,8 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     settings.apply(&mut spec)?;
     let task = Arc::make_mut(&mut spec.task);
     service::grant_files(&client, task, [args.secrets, args.configs]).await?;
-    // A rotation must not restart the command.
+    // A secret passed in an environment variable cannot be updated without a restart. Pin its
+    // version, so that a rotation never restarts the command.
     task.settle_follow(Follow::Pinned);
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     let id = if is_named {
@@ -91,21 +92,22 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
 /// Forwards the command's output, and stops the command when this process receives a signal.
 async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
     let mut lines = client.logs(id, true, None, 0).await?;
-    let (mut changes, mut said, mut obstacle) = (client.watch_service(id).await?, 0, String::new());
+    let (mut changes, mut printed_lines, mut obstacle) =
+        (client.watch_service(id).await?, 0, String::new());
     let mut is_stopped = false;
     loop {
         tokio::select! {
-            // Handle output before status changes, since the daemon may discard both once the task
-            // exits.
+            // Handle output before status changes, because the daemon may discard the task and its
+            // log once the task exits.
             biased;
             line = lines.next() => {
-                let line = line?.ok_or(RunError::Gone)?;
+                let line = line?.ok_or(RunError::ServiceRemoved)?;
                 out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
-                said += 1;
+                printed_lines += 1;
             }
             () = signals.next() => {
                 if is_stopped {
-                    return Err(RunError::Gone.into());
+                    return Err(RunError::ServiceRemoved.into());
                 }
                 is_stopped = true;
                 let service = client.inspect_service(id).await?;
@@ -115,7 +117,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
             changed = changes.changed() => {
                 let (service, tasks) = changed?;
                 if let Some(code) = code(&tasks, is_stopped)? {
-                    drain_output(client, id, &mut lines, said, is_stopped).await?;
+                    drain_output(client, id, &mut lines, printed_lines, is_stopped).await?;
                     return Ok(code);
                 }
                 if tasks.is_empty() {
@@ -148,7 +150,8 @@ fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunErro
 /// Returns the command's exit code, or `None` while it is running.
 fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     let Some(task) = tasks.iter().max_by_key(|task| task.status_at) else {
-        // The daemon discards a task once it has been scaled away.
+        // The service has no task. If we scaled it to zero after a signal, the daemon has already
+        // discarded the task, so return the exit code for SIGINT.
         return Ok(is_stopped.then_some(130));
     };
     if !task.current().has_ended() {
@@ -157,13 +160,13 @@ fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     ended(task.current(), task.exit_code, &task.error).map(Some)
 }
 
-/// Prints the remaining output. The log is complete by now, so a second query gives the number of
-/// lines to expect.
+/// Prints the output that has not been forwarded yet. The task has exited and its log is complete,
+/// so this fetches the log again to find out how many lines to wait for.
 async fn drain_output(
     client: &Client,
     id: &str,
     lines: &mut LogLines,
-    mut said: usize,
+    mut printed_lines: usize,
     is_stopped: bool,
 ) -> Result<(), Failure> {
     let mut all = client.logs(id, false, None, 0).await?;
@@ -172,8 +175,9 @@ async fn drain_output(
         count += 1;
     }
     loop {
-        // The count may be too low for a stopped task, whose log the daemon may have discarded.
-        let time_limit = match said < count {
+        // If we stopped the task, the daemon may have discarded its log, which makes `count` too
+        // low. In that case, wait briefly for more lines anyway.
+        let time_limit = match printed_lines < count {
             true => DRAIN_TIMEOUT,
             false if is_stopped => POLL_EVERY,
             false => break,
@@ -181,7 +185,7 @@ async fn drain_output(
         let Ok(line) = timeout(time_limit, lines.next()).await else { break };
         let Some(line) = line? else { break };
         out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
-        said += 1;
+        printed_lines += 1;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `coffer service`: commands that run on the nodes, and the secrets that they may read.
+//! `coffer service`: manages services, which run commands or containers on the nodes and give them
+//! access to secrets.
 
 mod change;
 mod error;
@@ -39,7 +40,7 @@ const COLUMNS: &[Column] = &[
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name"];
 
-/// Lists services, naturally sorted by name.
+/// Lists services by name, in natural sort order.
 pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> Result<(), Failure> {
     Format::parse(args.format.as_deref(), args.quiet)?;
     parse_filters(&filter.filters, FILTERS)?;
@@ -124,7 +125,7 @@ pub(crate) async fn inspect(
     exit::all(errors)
 }
 
-/// Removes the services and prints each reference that succeeded.
+/// Removes the services, and prints the name or ID of each one that was removed.
 pub(crate) async fn remove(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     each::print_done(references, async |reference| client.remove_service(reference).await).await

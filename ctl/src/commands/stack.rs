@@ -1,6 +1,7 @@
 //! `coffer stack`: manages services together with their secrets and configs.
 //!
-//! A stack is just a label on its objects, the same label that the Docker CLI uses.
+//! A stack is not stored as an object of its own. Its services, secrets and configs carry a label
+//! with the stack's name, which is the same label that the Docker CLI uses.
 
 mod deploy;
 mod undo;
@@ -28,7 +29,7 @@ use crate::{natural, out};
 /// An error from a stack command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StackError {
-    /// The message matches Docker's.
+    /// A Compose file cannot be read. The message matches Docker's.
     #[error("open {file}: {reason}")]
     File { file: String, reason: String },
     #[error("nothing found in stack: {0}")]
@@ -75,7 +76,7 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
     }
 }
 
-/// Returns a stack's services, naturally sorted by name.
+/// Returns a stack's services by name, in natural sort order.
 async fn stack_services(client: &Client, stack: &str) -> Result<Vec<Service>, Failure> {
     let mut services = client.list_services().await?;
     services.retain(|service| {

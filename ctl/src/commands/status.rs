@@ -45,7 +45,8 @@ fn is_healthy(status: &StatusResponse) -> bool {
     !all_warnings(status).iter().any(|warning| warning.urgent)
 }
 
-/// Returns the warnings for a manager, a locked manager or a worker.
+/// Returns the warnings to show. The daemon provides them, except for a locked manager or a
+/// disconnected worker, whose warnings are generated here.
 pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     let urgent = |text: &str, cure: &str| {
         vec![Warning { text: text.to_owned(), cure: cure.to_owned(), urgent: true }]
@@ -58,8 +59,8 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     }
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         return urgent(
-            "no manager is in reach; it goes on trying",
-            "check the network and the log of cofferd. If the managers have moved, start it with --manager-addr; if they reject this node, leave and join again",
+            "this node cannot reach any manager; cofferd will keep retrying",
+            "check the network and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the swarm and join again",
         );
     }
     status.warnings.clone()
@@ -169,7 +170,8 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     }
     let StatusResponse { cluster_id, level, term, applied, last, snapshot, .. } = status;
     let contents = match status.nodes {
-        // Every cluster has a node, so this manager has not received the state yet.
+        // Every cluster has at least one node, so a count of 0 means that this manager has not
+        // received the cluster's state yet.
         0 => "not known yet: this manager is still catching up".to_owned(),
         nodes => object_counts([status.secrets, status.configs, status.services, nodes]),
     };
@@ -203,7 +205,10 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
 /// Lists the controllers, each with its last error.
 fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
     if all.is_empty() {
-        page.line(Tone::Plain, "No controllers run here: they run on managers that are unlocked.");
+        page.line(
+            Tone::Plain,
+            "This node has no controllers; they run on managers, and only while unlocked.",
+        );
         return page;
     }
     let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
@@ -215,7 +220,7 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
     };
     rows.extend(all.iter().map(|one| {
         let next = match secs(one.next_at) {
-            0 => "on a change".to_owned(),
+            0 => "on next change".to_owned(),
             at => format!("in {}", approximate(at.saturating_sub(now))),
         };
         let (succeeded, failed) = (ago(one.succeeded_at), ago(one.failed_at));
@@ -235,9 +240,9 @@ fn backups_text(backups: &BackupState, now: u64) -> String {
     let at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
     match at {
         0 if backups.every_secs == 0 => plan,
-        0 => format!("{plan}; none made yet"),
+        0 => format!("{plan}; no backup yet"),
         at => format!(
-            "{plan}; last made {} ago, at index {}",
+            "{plan}; last backup {} ago, at index {}",
             approximate(now.saturating_sub(at)),
             backups.verified_index
         ),
@@ -369,12 +374,15 @@ mod tests {
             .lines()
             .map(|line| line.split("  ").map(str::trim).filter(|part| !part.is_empty()).collect())
             .collect();
-        assert_eq!(lines[1], ["scheduler", "-", "2", "on a change", "10 seconds ago", "no leader"]);
+        assert_eq!(
+            lines[1],
+            ["scheduler", "-", "2", "on next change", "10 seconds ago", "no leader"]
+        );
         assert_eq!(lines[2][..4], ["x", "60 seconds ago", "2", "in 30 seconds"]);
     }
 
     #[test]
-    fn empty_controller_list_points_to_managers() {
+    fn empty_controller_list_explains_where_controllers_run() {
         assert!(controllers_screen(&[], 100).contains("they run on managers"));
     }
 
@@ -444,17 +452,17 @@ mod tests {
     }
 
     #[test]
-    fn backup_age_is_shown_without_claiming_verification() {
+    fn backup_summary_shows_schedule_and_last_backup_age() {
         let mut status = status(vec![]);
         assert!(screen(&status, 0).contains("Backups   not scheduled; see 'coffer swarm update"));
         let backups = status.backups.get_or_insert_default();
         (backups.every_secs, backups.dir) = (21_600, "/b".to_owned());
         assert!(
-            screen(&status, 0).contains("Backups   every 6 hours to /b, 0 kept; none made yet")
+            screen(&status, 0).contains("Backups   every 6 hours to /b, 0 kept; no backup yet")
         );
         status.backups.get_or_insert_default().verified_at = 1_000_000_000_000;
         let text = screen(&status, 1_180);
-        assert!(text.contains("last made 3 minutes ago") && !text.contains("verified"), "{text}");
+        assert!(text.contains("last backup 3 minutes ago") && !text.contains("verified"), "{text}");
         assert!(document(&status).contains("\"LastVerifiedAt\":1000000000000"));
     }
 

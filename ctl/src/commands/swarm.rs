@@ -17,7 +17,7 @@ use crate::{clock, human, out};
 const SWARM_WITHOUT_EXTERNAL: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after Docker's `swarm init` output.
 const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.";
-/// The input limit, well above a token's 85 characters.
+/// The maximum number of bytes read from standard input. A join token has only 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
 /// An error from a swarm command.
@@ -57,15 +57,16 @@ pub(crate) async fn init(
     settings: &SwarmSettingsArgs,
     external: Vec<ExternalCa>,
 ) -> Result<(), Failure> {
-    let brought = root::external_root(&external)?;
+    let rotation = root::external_root(&external)?;
     let client = Client::connect(host).await?;
     let (mut made, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
-    if let Some(wanted) = brought {
-        // The swarm starts with its own root, because only a swarm node can contact the external
-        // CA.
+    if let Some(wanted) = rotation {
+        // Switch to the external CA. The swarm had to be created with its own root first, because
+        // only a node in a swarm can contact the external CA.
         if let Err(error) = root::change_to(&client, wanted).await {
             out::error_line(SWARM_WITHOUT_EXTERNAL);
-            // The swarm exists, and its disk is already locked.
+            // Print the unlock key despite the error, because the swarm was created and its disk is
+            // already locked.
             if let Some(key) = &unlock_key {
                 lock::print_and_activate(&client, "", key).await?;
             }
@@ -81,20 +82,22 @@ pub(crate) async fn init(
     }
 }
 
-/// Shows this manager's data, and then creates a new cluster from it.
-pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), Failure> {
+/// Recovers from a lost quorum by creating a new cluster from this manager's data. First shows a
+/// summary of that data and asks for confirmation.
+pub(crate) async fn force_new_cluster(host: &Host, is_confirmed: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut status = client.status().await?;
     if status.locked {
-        // The data cannot be read while locked. Unlocking does not depend on other managers.
+        // Unlock this manager first, because its data cannot be read while it is locked. Unlocking
+        // works without the other managers.
         lock::open(&client).await?;
         status = client.status().await?;
     }
     out::progress("Contacting the other managers...")?;
-    // This fails if the other managers have continued without this one.
+    // This fails if the other managers are still operating as a cluster without this one.
     let remains = client.preview_force_new_cluster().await?;
-    out::progress(remains_text(&status, &remains, clock::now_ns()))?;
-    if !is_sure {
+    out::progress(recovery_summary(&status, &remains, clock::now_ns()))?;
+    if !is_confirmed {
         if !std::io::stdin().is_terminal() {
             return Err(SwarmError::ConfirmationRequired.into());
         }
@@ -104,10 +107,10 @@ pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), 
     Ok(out::line(init_text(&made))?)
 }
 
-fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) -> String {
-    let others: Vec<_> = remains.asked.iter().map(asked_text).collect();
+fn recovery_summary(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) -> String {
+    let others: Vec<_> = remains.asked.iter().map(manager_line).collect();
     format!(
-        "This manager has cluster {} up to entry {} of term {}, last changed {}: {}.\nAny later writes acknowledged by other managers will be lost.\nThese managers will be permanently fenced off and must rejoin as new nodes:\n{}",
+        "This manager has the data of cluster {} up to log entry {} (term {}), last changed {}. It contains {}.\nAny later writes acknowledged by other managers will be lost.\nThese managers will be permanently fenced off and must rejoin as new nodes:\n{}",
         status.cluster_id,
         remains.last_index,
         remains.term,
@@ -117,7 +120,7 @@ fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) ->
     )
 }
 
-fn asked_text(one: &ManagerAsked) -> String {
+fn manager_line(one: &ManagerAsked) -> String {
     let answer = match one {
         ManagerAsked { answers: false, .. } => "unreachable",
         ManagerAsked { is_stranger: true, .. } => "reachable, but has an unknown key and no leader",
@@ -224,7 +227,8 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
         return Err(SwarmError::NoChange.into());
     }
     let client = Client::connect(host).await?;
-    // Dry-run every change after the first, so that a rejection cannot leave a partial update.
+    // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
+    // call cannot leave the update partly applied.
     if is_external && args.has_backup_settings() {
         client.schedule_backups(&args, true).await?;
     }

@@ -1,5 +1,5 @@
-//! `coffer service ps` and `node ps`. Lists finished tasks under their replacements, and includes
-//! tasks that cannot be scheduled.
+//! `coffer service ps` and `node ps`. Finished tasks are listed below the tasks that replaced them.
+//! Tasks that cannot be scheduled are listed too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -41,8 +41,9 @@ const SHORT_REASON: usize = 80;
 /// The prefix of startup errors. It is stripped because the task's state says the same.
 const NOT_STARTED: &str = "starting the task failed: ";
 
-/// The placeholder for an unknown command. The cluster keeps only the current and previous specs.
-const FORGOTTEN: &str = "(no longer known)";
+/// The text shown when an old task's command is unknown, because the cluster keeps only a service's
+/// current and previous specs.
+const UNKNOWN_COMMAND: &str = "(no longer known)";
 
 /// The services or nodes whose tasks to list.
 pub(crate) enum TaskScope<'a> {
@@ -66,12 +67,12 @@ pub(crate) async fn list(
     let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
     let (mut rows, mut errors) = (Vec::new(), Vec::new());
     let now = clock::now_ns();
-    // Mark old tasks only in tables; templates get plain names.
+    // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
     let (TaskScope::Services(references) | TaskScope::Nodes(references)) = of;
     for reference in references {
         let tasks = match of {
-            // Unscheduled tasks have no ID yet.
+            // When listing only IDs, leave out unscheduled tasks, because they have no ID yet.
             TaskScope::Services(_) if matches!(format, Format::Ids) => {
                 client.tasks(reference).await
             }
@@ -101,7 +102,8 @@ async fn resolve_nodes(
     for (_, node) in filters.iter_mut().filter(|(key, _)| key == "node") {
         match client.inspect_node(node).await {
             Ok(found) => *node = found.id,
-            // A caller who may not see nodes can still filter by the host names of its tasks.
+            // A caller who is not allowed to see nodes can still filter tasks by hostname, so keep
+            // the value as it is.
             Err(CallError::Refused { refusal: RejectionKind::Permission, .. }) => {}
             Err(error) => return Err(error),
         }
@@ -160,9 +162,9 @@ struct RowStyle {
     indent: bool,
 }
 
-/// Builds rows sorted by service and slot. Within a slot, the desired task comes first, followed by
-/// the others from newest to oldest.
-fn rows_of(mut tasks: Vec<Task>, look: &RowStyle) -> Vec<Row> {
+/// Builds rows sorted by service and slot. Within a slot, the current task comes first, followed by
+/// the older ones from newest to oldest.
+fn rows_of(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
             (
@@ -178,15 +180,15 @@ fn rows_of(mut tasks: Vec<Task>, look: &RowStyle) -> Vec<Row> {
     let named = tasks.into_iter().map(|task| {
         let name = format!("{}.{}", task.service_name, task.slot_or_node());
         let again = last.replace(name.clone()).as_ref() == Some(&name);
-        let history = if again && look.indent { " \\_ " } else { "" };
-        row(&task, format!("{history}{name}"), look)
+        let history = if again && style.indent { " \\_ " } else { "" };
+        row(&task, format!("{history}{name}"), style)
     });
     named.collect()
 }
 
-fn row(task: &Task, name: String, look: &RowStyle) -> Row {
+fn row(task: &Task, name: String, style: &RowStyle) -> Row {
     let cut =
-        |text: &str, max| if look.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
+        |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
     // Never truncate a pending task's reason, since it tells the user what to fix.
     let is_waiting = task.current() == TaskState::Pending;
     let most = if task.current() == TaskState::Rejected { SHORT_REASON } else { SHORT_ERROR };
@@ -195,10 +197,10 @@ fn row(task: &Task, name: String, look: &RowStyle) -> Row {
     let state = match task.status_at {
         // The time of the last state change is unknown.
         0 => task.current().word().to_owned(),
-        at => format!("{} {}", task.current().word(), human::age(look.now, at).to_lowercase()),
+        at => format!("{} {}", task.current().word(), human::age(style.now, at).to_lowercase()),
     };
     let command = match task.command.as_str() {
-        "" => FORGOTTEN.to_owned(),
+        "" => UNKNOWN_COMMAND.to_owned(),
         command => quoted(&cut(command, SHORT_COMMAND)),
     };
     let container = task.container.clone().and_then(|one| container_from(one).ok());
@@ -206,7 +208,7 @@ fn row(task: &Task, name: String, look: &RowStyle) -> Row {
     let ports =
         ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
     let cells = vec![
-        if look.no_trunc { task.id.clone() } else { short_id(&task.id) },
+        if style.no_trunc { task.id.clone() } else { short_id(&task.id) },
         name,
         command,
         task.node_hostname.clone(),
@@ -256,8 +258,8 @@ mod tests {
 
     #[test]
     fn finished_tasks_are_listed_under_their_replacement() {
-        let look = RowStyle { now: 100 * SEC, no_trunc: false, indent: true };
-        let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &look) };
+        let style = RowStyle { now: 100 * SEC, no_trunc: false, indent: true };
+        let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &style) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
         let none = " ".repeat(error.chars().count());
         let expected = format!(
@@ -322,8 +324,8 @@ mod tests {
             ..task("b", 2, rejected.current(), rejected.desired(), 10)
         };
         let rejected = Task { error: format!("{NOT_STARTED}{why}"), ..rejected };
-        let look = RowStyle { now: SEC, no_trunc: false, indent: true };
-        let rows = rows_of(vec![rejected, long], &look);
+        let style = RowStyle { now: SEC, no_trunc: false, indent: true };
+        let rows = rows_of(vec![rejected, long], &style);
         assert_eq!(rows[0].cells[6], format!("\"{why}\""));
         assert_eq!(rows[1].cells[6].chars().count(), SHORT_REASON + 2);
     }
@@ -338,8 +340,8 @@ mod tests {
 
     #[test]
     fn no_trunc_shows_full_values() {
-        let look = RowStyle { now: 100 * SEC, no_trunc: true, indent: false };
-        let rows = rows_of(tasks(), &look);
+        let style = RowStyle { now: 100 * SEC, no_trunc: true, indent: false };
+        let rows = rows_of(tasks(), &style);
         let cells: Vec<_> = rows.iter().filter_map(|row| row.cells.get(1)).collect();
         assert_eq!(cells, ["web.1", "web.1", "web.1", "web.2"]);
         assert!(rows.iter().all(|row| row.cells[0].len() == 25));

@@ -1,5 +1,5 @@
-//! `coffer swarm join-token create`, `ls` and `revoke`: join tokens other than the two default
-//! ones.
+//! `coffer swarm join-token create`, `ls` and `revoke`: manage additional join tokens, which exist
+//! alongside the default worker and manager tokens.
 
 use coffer_proto::v1::Token;
 
@@ -119,8 +119,8 @@ mod tests {
             (Some(6 * HOUR), Some(1), "one node for 6 hours.\n"),
             (Some(30_000_000_000), Some(3), "3 nodes for 30 seconds.\n"),
         ] {
-            let said = limits_text(&token(ends_at, uses_max));
-            assert!(said.contains(text) && said.ends_with("revoke t'."), "{said}");
+            let rendered = limits_text(&token(ends_at, uses_max));
+            assert!(rendered.contains(text) && rendered.ends_with("revoke t'."), "{rendered}");
         }
     }
 

@@ -48,7 +48,8 @@ async fn server_version(choice: &HostSelection) -> Result<Component, String> {
     let host = choice.host().map_err(|error| error.to_string())?;
     let client = Client::connect(&host).await.map_err(|error| error.to_string())?;
     match host.addr() {
-        // Unlike `status`, Docker's endpoint also works on a node that is not in a cluster.
+        // Use the Docker-compatible `/version` endpoint. Unlike the `Status` call, it also works on
+        // a node that is not in a cluster.
         DaemonAddr::Socket(path) => {
             let response = Local::at(path.clone()).call_as(Method::GET, "/version", None).await;
             response.map_err(|error| error.to_string())

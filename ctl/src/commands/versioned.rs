@@ -1,7 +1,7 @@
 //! The subcommands shared by `coffer secret` and `coffer config`.
 //!
-//! The two differ only in their class. `secret read` is implemented elsewhere, since configs do not
-//! need it.
+//! A `Class` argument selects secrets or configs. `secret read` is in the `read` module, because
+//! configs have no such subcommand.
 
 mod change;
 pub(crate) mod confirm;
@@ -42,7 +42,7 @@ pub(crate) enum VersionedError {
     #[error("the value of {0} contains only a newline")]
     OnlyNewline(String),
     #[error("--if-version works with only one {0}, because each has its own version index")]
-    ExpectedOfMany(Class),
+    IfVersionWithSeveral(Class),
     #[error("missing version after '@' in '{0}'; omit the '@' to activate the pending version")]
     VersionMissing(String),
     #[error("key {key} doesn't exist in {class}'s labels")]
@@ -100,7 +100,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     };
     let labels = labels.into_iter().collect();
     let refresh = args.refresh.unwrap_or(0);
-    let traits = CreateOptions {
+    let options = CreateOptions {
         labels,
         version_limit,
         template_driver,
@@ -108,7 +108,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
     };
     let client = Client::connect(host).await?;
-    let ids = client.create_secrets(class, values, &traits).await?;
+    let ids = client.create_secrets(class, values, &options).await?;
     Ok(out::text(ids.into_iter().map(|id| id + "\n").collect::<String>())?)
 }
 
@@ -125,7 +125,7 @@ fn read_values(
     Ok(vec![(name, value)])
 }
 
-/// Generates a random password. Fails for configs, whose values are visible.
+/// Generates a random password. Fails for configs, because `config inspect` would reveal it.
 fn generate(class: Class, length: usize) -> Result<Plaintext, VersionedError> {
     match class {
         Class::Secret => Ok(Plaintext::generated(length)),

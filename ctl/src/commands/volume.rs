@@ -1,5 +1,6 @@
-//! `coffer volume`: secrets for containers that Coffer does not run. A volume is a service with the
-//! same name and idle tasks. Each task's node serves that task's secrets to its Docker Engine.
+//! `coffer volume`: provides secrets to containers that Coffer does not run. A volume is
+//! implemented as a service of the same name whose tasks do nothing. Each node that has one of
+//! these tasks makes the task's secrets available to its Docker Engine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,8 @@ const READER_COLUMNS: &[Column] = &[
     shown("OnRotation", "ON ROTATION"),
 ];
 
-/// The update monitor period for volume tasks. It is short because an idle task cannot fail later.
+/// How long each new volume task is monitored during an update. The period is short because these
+/// tasks do nothing, so they cannot fail once they have started.
 const MONITOR_NS: u64 = 1_000_000_000;
 
 /// The maximum number of nodes listed in a hint.
@@ -68,7 +70,7 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let CreateVolumeArgs { name, secrets, configs, constraints, wait } = args;
     service::refuse_duplicates(&secrets, &configs)?;
-    // In a volume, secrets and configs share one directory.
+    // In a volume, secrets and configs share one directory, so their file names must not collide.
     let all = [secrets.as_slice(), configs.as_slice()].concat();
     grant::refuse_duplicates(Class::Config, &all)?;
     let task =
@@ -93,7 +95,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     out::line(format_args!(
         "To use it: docker service create --mount type=volume,volume-driver=coffer,source={name},target=/run/secrets IMAGE"
     ))?;
-    hint_at_unserved(&[client.volume_status(&id).await?]);
+    print_driver_hint(&[client.volume_status(&id).await?]);
     Ok(())
 }
 
@@ -116,7 +118,7 @@ async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Fail
     let rows = volumes.iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)?;
     if matches!(format, Format::Table) {
-        hint_at_unserved(&statuses(&client, &volumes).await?);
+        print_driver_hint(&statuses(&client, &volumes).await?);
     }
     Ok(())
 }
@@ -129,9 +131,9 @@ async fn statuses(client: &Client, volumes: &[Service]) -> Result<Vec<VolumeStat
     Ok(all)
 }
 
-/// Lists the nodes that do not serve volumes to Docker. This is only a hint, since systemd units
-/// need no driver.
-fn hint_at_unserved(statuses: &[VolumeStatus]) {
+/// Prints a hint that lists the nodes on which Docker's volume driver is disabled. This is not an
+/// error, because systemd units can use volumes without the driver.
+fn print_driver_hint(statuses: &[VolumeStatus]) {
     let nodes: BTreeSet<&String> = statuses.iter().flat_map(|one| &one.unserved_nodes).collect();
     if nodes.is_empty() {
         return;
@@ -153,7 +155,8 @@ fn row(volume: &Service) -> Row {
         let names = spec.task.files_of(class).map(|grant| grant.name.to_string());
         names.collect::<Vec<_>>().join(", ")
     };
-    // A task on a node that is down counts as running, but not as desired.
+    // A task on a node that is down counts as running but not as desired, so `running` can exceed
+    // `desired`. Always show the smaller number first.
     let (running, desired) = (volume.running_tasks, volume.desired_tasks);
     let cells = vec![
         spec.name.to_string(),
@@ -165,7 +168,8 @@ fn row(volume: &Service) -> Row {
     Row { cells, labels: labels.clone(), mark: "" }
 }
 
-/// Lists the containers and units that use volumes, and warns if the list may be incomplete.
+/// Lists the containers and systemd units that use volumes, and warns if the list may be
+/// incomplete.
 async fn list_readers(
     host: &Host,
     format: Option<&str>,
@@ -195,7 +199,7 @@ async fn list_readers(
         ));
     }
     if matches!(format, Format::Table) {
-        hint_at_unserved(&statuses);
+        print_driver_hint(&statuses);
     }
     Ok(())
 }
@@ -221,7 +225,8 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
     consumers.into_iter().map(row).collect()
 }
 
-/// Removes the volumes and prints each reference that succeeded. Volumes in use require `force`.
+/// Removes the volumes, and prints the name or ID of each one that was removed. A volume that is in
+/// use is removed only if `force` is set.
 async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
@@ -239,7 +244,7 @@ async fn remove_one(client: &Client, force: bool, reference: &str) -> Result<(),
     Ok(client.remove_volume(reference, force).await?)
 }
 
-/// Returns all volumes, naturally sorted by name.
+/// Returns all volumes by name, in natural sort order.
 async fn volumes(client: &Client) -> Result<Vec<Service>, CallError> {
     let mut volumes = client.list_services().await?;
     volumes.retain(|service| service.spec.is_volume());

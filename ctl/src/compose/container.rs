@@ -43,43 +43,43 @@ pub(super) struct TopLevelResources {
 }
 
 fn map<'a, T>(
-    place: &YamlNode<'a>,
+    node: &YamlNode<'a>,
     name: &str,
     read: impl FnOnce(YamlNode<'a>) -> Result<T, ComposeError>,
 ) -> Result<Option<T>, ComposeError> {
-    place.member(name).map(read).transpose()
+    node.member(name).map(read).transpose()
 }
 
 /// Parses a top-level volume. For an external volume, only the name is used.
 pub(super) fn volume(
     key: &str,
-    place: &YamlNode<'_>,
-    around: &StackContext<'_>,
+    node: &YamlNode<'_>,
+    context: &StackContext<'_>,
 ) -> Result<Volume, ComposeError> {
-    let own = format!("{}_{key}", around.stack);
-    if !place.is_mapping() {
-        // A bare key, such as `data:`.
+    let own = format!("{}_{key}", context.stack);
+    if !node.is_mapping() {
+        // The volume is declared without options, as in `data:`.
         return Ok(Volume {
             name: own,
-            labels: checked_labels(None, around.stack)?,
+            labels: checked_labels(None, context.stack)?,
             ..Volume::default()
         });
     }
-    place.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
-    let name = map(place, "name", |name| name.text())?;
-    if let Some(external) = place.member("external") {
+    node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
+    let name = map(node, "name", |name| name.text())?;
+    if let Some(external) = node.member("external") {
         let older = map(&external, "name", |name| name.text())?;
         if older.is_some() || external.boolean()? {
             let name = older.or(name).unwrap_or_else(|| key.to_owned());
             return Ok(Volume { name, ..Volume::default() });
         }
     }
-    let options = map(place, "driver_opts", |options| options.pairs())?.unwrap_or_default();
+    let options = map(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
     Ok(Volume {
         name: name.unwrap_or(own),
         skips_copy: false,
-        labels: checked_labels(place.member("labels"), around.stack)?,
-        driver: map(place, "driver", |driver| driver.text())?.unwrap_or_default(),
+        labels: checked_labels(node.member("labels"), context.stack)?,
+        driver: map(node, "driver", |driver| driver.text())?.unwrap_or_default(),
         options: set(options),
     })
 }
@@ -89,22 +89,22 @@ fn set(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
 }
 
 pub(super) fn read(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     known: &TopLevelResources,
-    around: &StackContext<'_>,
+    context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
-    let texts = |name: &str| Ok(map(place, name, |one| one.texts())?.unwrap_or_default());
-    let resources = place.member("deploy").and_then(|deploy| deploy.member("resources"));
+    let texts = |name: &str| Ok(map(node, name, |one| one.texts())?.unwrap_or_default());
+    let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
     let (limits, reserved) = match &resources {
         Some(resources) => read_resources(resources)?,
         None => Default::default(),
     };
     let mut mounts = Vec::new();
-    for mount in map(place, "volumes", |list| list.list())?.unwrap_or_default() {
+    for mount in map(node, "volumes", |list| list.list())?.unwrap_or_default() {
         mounts.push(read_mount(&mount, known)?);
     }
-    if let Some(memory) = place.member("tmpfs") {
+    if let Some(memory) = node.member("tmpfs") {
         for text in memory.texts()? {
             mounts.push(
                 parse_tmpfs(&text).ok_or_else(|| memory.type_error("PATH[:size=64m,mode=1777]"))?,
@@ -112,10 +112,10 @@ pub(super) fn read(
         }
     }
     let mut ports = Vec::new();
-    for port in map(place, "ports", |list| list.list())?.unwrap_or_default() {
+    for port in map(node, "ports", |list| list.list())?.unwrap_or_default() {
         ports.push(read_port(&port, warnings)?);
     }
-    let hosts = match place.member("extra_hosts") {
+    let hosts = match node.member("extra_hosts") {
         Some(hosts) if hosts.is_mapping() => {
             let pairs = hosts.pairs()?.into_iter();
             pairs.map(|(name, address)| format!("{name}:{}", address.unwrap_or_default())).collect()
@@ -124,7 +124,7 @@ pub(super) fn read(
         None => Vec::new(),
     };
     Ok(ContainerOptions {
-        labels: checked_labels(place.member("labels"), around.stack)?,
+        labels: checked_labels(node.member("labels"), context.stack)?,
         mounts,
         ports,
         limits,
@@ -140,12 +140,12 @@ pub(super) fn read(
             search: texts("dns_search")?,
             options: texts("dns_opt")?,
         },
-        sysctls: set(map(place, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default()),
-        ulimits: map(place, "ulimits", |all| read_ulimits(&all))?.unwrap_or_default(),
-        is_read_only: map(place, "read_only", |truth| truth.boolean())?.unwrap_or(false),
-        init: map(place, "init", |truth| truth.boolean())?,
-        has_no_health_check: has_no_health_check(place)?,
-        oom_score_adj: map(place, "oom_score_adj", |score| {
+        sysctls: set(map(node, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default()),
+        ulimits: map(node, "ulimits", |all| read_ulimits(&all))?.unwrap_or_default(),
+        is_read_only: map(node, "read_only", |truth| truth.boolean())?.unwrap_or(false),
+        init: map(node, "init", |truth| truth.boolean())?,
+        has_no_health_check: has_no_health_check(node)?,
+        oom_score_adj: map(node, "oom_score_adj", |score| {
             score.text()?.parse().map_err(|_| score.type_error("a whole number from -1000 to 1000"))
         })?
         .unwrap_or(0),
@@ -168,14 +168,15 @@ fn parse_tmpfs(text: &str) -> Option<Mount> {
     Some(Mount { target: target.to_owned(), is_read_only: false, source })
 }
 
-/// Parses the TTY, stdin and logging options. Plain commands also accept them, with a warning.
+/// Parses the TTY, stdin and logging options. A service without an image may also set them, but
+/// they are then ignored with a warning.
 pub(super) fn read_streams(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     options: &mut ContainerOptions,
 ) -> Result<(), ComposeError> {
-    options.has_tty = map(place, "tty", |truth| truth.boolean())?.unwrap_or(false);
-    options.is_stdin_open = map(place, "stdin_open", |truth| truth.boolean())?.unwrap_or(false);
-    if let Some(log) = place.member("logging") {
+    options.has_tty = map(node, "tty", |truth| truth.boolean())?.unwrap_or(false);
+    options.is_stdin_open = map(node, "stdin_open", |truth| truth.boolean())?.unwrap_or(false);
+    if let Some(log) = node.member("logging") {
         log.check_keys(&["driver", "options"])?;
         options.log.name = map(&log, "driver", |name| name.text())?.unwrap_or_default();
         options.log.options = set(map(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default());
@@ -184,8 +185,8 @@ pub(super) fn read_streams(
 }
 
 /// Returns the resource limits and reservations.
-pub(super) fn read_resources(place: &YamlNode<'_>) -> Result<(Limits, Limits), ComposeError> {
-    place.check_keys(&["limits", "reservations"])?;
+pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), ComposeError> {
+    node.check_keys(&["limits", "reservations"])?;
     let read = |limits: YamlNode<'_>| {
         for name in ["generic_resources", "devices"] {
             if let Some(more) = limits.member(name) {
@@ -206,52 +207,52 @@ pub(super) fn read_resources(place: &YamlNode<'_>) -> Result<(Limits, Limits), C
             pids: pids.unwrap_or(0),
         })
     };
-    let limits = map(place, "limits", read)?.unwrap_or_default();
-    Ok((limits, map(place, "reservations", read)?.unwrap_or_default()))
+    let limits = map(node, "limits", read)?.unwrap_or_default();
+    Ok((limits, map(node, "reservations", read)?.unwrap_or_default()))
 }
 
-fn read_ulimits(place: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
-    let number = |place: &YamlNode<'_>| {
-        place.text()?.parse::<i64>().map_err(|_| place.type_error("a whole number"))
+fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
+    let number = |node: &YamlNode<'_>| {
+        node.text()?.parse::<i64>().map_err(|_| node.type_error("a whole number"))
     };
-    let read = |(name, place): (&str, YamlNode<'_>)| {
+    let read = |(name, node): (&str, YamlNode<'_>)| {
         let name = name.to_owned();
-        if !place.is_mapping() {
-            let both = number(&place)?;
+        if !node.is_mapping() {
+            let both = number(&node)?;
             return Ok(Ulimit { name, soft: both, hard: both });
         }
-        place.check_keys(&["soft", "hard"])?;
-        match (place.member("soft"), place.member("hard")) {
+        node.check_keys(&["soft", "hard"])?;
+        match (node.member("soft"), node.member("hard")) {
             (Some(soft), Some(hard)) => {
                 Ok(Ulimit { name, soft: number(&soft)?, hard: number(&hard)? })
             }
-            _ => Err(place.type_error("a number, or a mapping with soft and hard")),
+            _ => Err(node.type_error("a number, or a mapping with soft and hard")),
         }
     };
-    place.members()?.into_iter().map(read).collect()
+    node.members()?.into_iter().map(read).collect()
 }
 
 /// Looks up a top-level volume by name.
 fn named(
     name: &str,
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     known: &TopLevelResources,
 ) -> Result<Volume, ComposeError> {
     let volume = known.volumes.get(name).cloned();
     volume.ok_or_else(|| {
-        place.type_error("a volume defined in the file, or a path starting with '/' or '.'")
+        node.type_error("a volume defined in the file, or a path starting with '/' or '.'")
     })
 }
 
 /// Parses the short mount syntax, such as `data:/var/lib`, `/srv:/srv:ro` or `/cache`.
-fn short_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
-    let text = place.text()?;
+fn short_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
+    let text = node.text()?;
     let parts: Vec<_> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
         [target] => ("", target, "rw"),
         [source, target] => (source, target, "rw"),
         [source, target, mode] => (source, target, mode),
-        _ => return Err(place.type_error("[SOURCE:]TARGET[:MODE]")),
+        _ => return Err(node.type_error("[SOURCE:]TARGET[:MODE]")),
     };
     let (mut is_read_only, mut skips_copy) = (false, false);
     for word in mode.split(',') {
@@ -260,7 +261,7 @@ fn short_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount,
             "nocopy" => skips_copy = true,
             // Ignore the SELinux and Docker Desktop options.
             "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            _ => return Err(place.type_error("[SOURCE:]TARGET[:ro]")),
+            _ => return Err(node.type_error("[SOURCE:]TARGET[:ro]")),
         }
     }
     let source = match source {
@@ -268,17 +269,17 @@ fn short_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount,
         path if path.starts_with('/') => {
             Source::Bind { path: path.to_owned(), propagation: String::new() }
         }
-        name => Source::Volume(Volume { skips_copy, ..named(name, place, known)? }),
+        name => Source::Volume(Volume { skips_copy, ..named(name, node, known)? }),
     };
     Ok(Mount { target: target.to_owned(), is_read_only, source })
 }
 
 /// Parses a mount in the short or long syntax.
-fn read_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
-    if place.is_text() {
-        return short_mount(place, known);
+fn read_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
+    if node.is_text() {
+        return short_mount(node, known);
     }
-    place.check_keys(&[
+    node.check_keys(&[
         "type",
         "source",
         "target",
@@ -288,19 +289,19 @@ fn read_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, 
         "tmpfs",
         "consistency",
     ])?;
-    let source = read_source(place, known)?;
-    let target = map(place, "target", |target| target.text())?;
-    let target = target.ok_or_else(|| place.type_error("a mapping with a target"))?;
-    let is_read_only = map(place, "read_only", |truth| truth.boolean())?.unwrap_or(false);
+    let source = read_source(node, known)?;
+    let target = map(node, "target", |target| target.text())?;
+    let target = target.ok_or_else(|| node.type_error("a mapping with a target"))?;
+    let is_read_only = map(node, "read_only", |truth| truth.boolean())?.unwrap_or(false);
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_source(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source, ComposeError> {
-    let source = map(place, "source", |source| source.text())?;
-    match map(place, "type", |kind| kind.text())?.as_deref() {
+fn read_source(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source, ComposeError> {
+    let source = map(node, "source", |source| source.text())?;
+    match map(node, "type", |kind| kind.text())?.as_deref() {
         Some("bind") => {
-            let path = source.ok_or_else(|| place.type_error("a mapping with a source"))?;
-            let propagation = place.member("bind").map(|bind| {
+            let path = source.ok_or_else(|| node.type_error("a mapping with a source"))?;
+            let propagation = node.member("bind").map(|bind| {
                 bind.check_keys(&["propagation"])?;
                 map(&bind, "propagation", |one| one.text())
             });
@@ -308,29 +309,29 @@ fn read_source(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source
             Ok(Source::Bind { path, propagation })
         }
         Some("volume") => {
-            let skips_copy = place.member("volume").map(|volume| {
+            let skips_copy = node.member("volume").map(|volume| {
                 volume.check_keys(&["nocopy"])?;
                 map(&volume, "nocopy", |one| one.boolean())
             });
             let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
-            let volume = source.map(|name| named(&name, place, known)).transpose()?;
+            let volume = source.map(|name| named(&name, node, known)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }
         Some("tmpfs") => {
-            let tmpfs = place.member("tmpfs");
+            let tmpfs = node.member("tmpfs");
             let bytes = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "size", |one| one.bytes()));
             let mode = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |one| one.small_number()));
             let bytes = bytes.transpose()?.flatten().unwrap_or(0);
             let mode = mode.transpose()?.flatten().unwrap_or(0);
             Ok(Source::Tmpfs { bytes, mode })
         }
-        _ => Err(place.type_error("a mapping with a type: bind, volume or tmpfs")),
+        _ => Err(node.type_error("a mapping with a type: bind, volume or tmpfs")),
     }
 }
 
 /// Returns whether health checks are disabled, including the image's own.
-fn has_no_health_check(place: &YamlNode<'_>) -> Result<bool, ComposeError> {
-    let Some(check) = place.member("healthcheck") else { return Ok(false) };
+fn has_no_health_check(node: &YamlNode<'_>) -> Result<bool, ComposeError> {
+    let Some(check) = node.member("healthcheck") else { return Ok(false) };
     let is_off = check.member("disable").map(|off| off.boolean()).transpose()?;
     let words = check.member("test").filter(|test| !test.is_text());
     let words = words.map(|words| words.texts()).transpose()?.unwrap_or_default();
@@ -338,19 +339,19 @@ fn has_no_health_check(place: &YamlNode<'_>) -> Result<bool, ComposeError> {
 }
 
 /// Parses a port given as `8080:80`, `80` or a mapping.
-fn read_port(place: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
-    let no = || place.type_error("a port such as 8080:80, without an address or a range");
+fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
+    let no = || node.type_error("a port such as 8080:80, without an address or a range");
     let mut has_mesh = true;
-    let text = if place.is_mapping() {
-        place.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
+    let text = if node.is_mapping() {
+        node.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
         let text = |name: &str, other: &str| {
-            map(place, name, |one| one.text()).map(|text| text.unwrap_or_else(|| other.to_owned()))
+            map(node, name, |one| one.text()).map(|text| text.unwrap_or_else(|| other.to_owned()))
         };
         has_mesh = text("mode", "ingress")? == "ingress";
         let (published, protocol) = (text("published", "0")?, text("protocol", "tcp")?);
         format!("{published}:{}/{protocol}", text("target", "")?)
     } else {
-        place.text()?
+        node.text()?
     };
     if has_mesh && !warnings.iter().any(|warning| warning == MESH) {
         warnings.push(MESH.to_owned());

@@ -39,8 +39,8 @@ fn to_mapping(pairs: &mut Value) {
     *pairs = list.iter().filter_map(Value::as_str).map(pair).collect::<Map<_, _>>().into();
 }
 
-/// Merges `above` into `below`. Services are merged key by key, while entries in other sections are
-/// replaced.
+/// Merges a later file (`above`) into the earlier ones (`below`). Services are merged key by key,
+/// while entries in the other sections are replaced as a whole.
 pub(super) fn overlay(below: &mut Value, above: Value) {
     let (Value::Object(below), Value::Object(above)) = (below, above) else { return };
     for (part, members) in above {
@@ -124,20 +124,20 @@ fn join(folder: &Path, file: &mut Value) {
     }
 }
 
-/// Returns a list entry's merge key: a mount's target, a published port, a secret's source, or else
-/// the whole entry.
+/// Returns the key that identifies a list entry when merging. This is a mount's target, a port's
+/// published number, or a secret's source. Any other entry is its own key.
 fn merge_key(list: &str, value: &Value) -> Value {
-    let said =
-        |key: &str| value.get(key).map(|said| Value::from(said.to_string().replace('"', "")));
+    let field =
+        |key: &str| value.get(key).map(|field| Value::from(field.to_string().replace('"', "")));
     let text = value.as_str();
     let found = match list {
         "volumes" => {
             let target = text.map(|text| text.split(':').nth(1).unwrap_or(text).into());
-            target.or_else(|| said("target"))
+            target.or_else(|| field("target"))
         }
         "ports" => text
             .map(|text| text.split(':').next().unwrap_or(text).into())
-            .or_else(|| said("published")),
+            .or_else(|| field("published")),
         _ => value.get("source").cloned(),
     };
     found.unwrap_or_else(|| value.clone())

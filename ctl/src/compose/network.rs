@@ -1,5 +1,5 @@
-//! Stack networks. A service that lists none joins `default`. In each network, the service's key is
-//! an alias for it.
+//! The networks of a stack. A service that lists no networks joins `default`. In each of its
+//! networks, a service can also be reached by its key in the Compose file.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,10 @@ impl Networks {
         warnings: &mut Vec<String>,
     ) -> Result<Self, ComposeError> {
         let mut names = BTreeMap::from([(DEFAULT.to_owned(), format!("{stack}_{DEFAULT}"))]);
-        for (key, place) in members {
-            names.insert(key.to_owned(), name_of(key, &place, stack)?);
+        for (key, node) in members {
+            names.insert(key.to_owned(), name_of(key, &node, stack)?);
             warn_about_ignored_keys(
-                &place,
+                &node,
                 &["name", "external", "driver", "attachable"],
                 warnings,
             )?;
@@ -47,9 +47,9 @@ impl Networks {
         let mut joined = Vec::new();
         match service.member("networks") {
             Some(networks) if networks.is_mapping() => {
-                for (name, place) in networks.members()? {
-                    warn_about_ignored_keys(&place, &["aliases"], warnings)?;
-                    let aliases = place.member("aliases").map(|list| list.texts()).transpose()?;
+                for (name, node) in networks.members()? {
+                    warn_about_ignored_keys(&node, &["aliases"], warnings)?;
+                    let aliases = node.member("aliases").map(|list| list.texts()).transpose()?;
                     joined.push((name.to_owned(), aliases.unwrap_or_default()));
                 }
             }
@@ -61,7 +61,8 @@ impl Networks {
         if joined.is_empty() {
             joined.push((DEFAULT.to_owned(), Vec::new()));
         }
-        // Sort the list so that reordering it does not replace every task.
+        // Sort the networks, so that merely reordering them in the file does not change the spec
+        // and restart every task.
         joined.sort();
         let (mut network, mut attachments) = (Network::default(), Vec::new());
         for (known, mut aliases) in joined {
@@ -80,11 +81,11 @@ impl Networks {
     }
 }
 
-fn name_of(key: &str, place: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
-    let name_in = |place: &YamlNode<'_>| place.member("name").map(|name| name.text()).transpose();
-    // An unset variable produces an empty name.
-    let name = name_in(place)?.filter(|name| !name.is_empty());
-    if let Some(external) = place.member("external") {
+fn name_of(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
+    let name_in = |node: &YamlNode<'_>| node.member("name").map(|name| name.text()).transpose();
+    // Treat an empty name as missing, because an unset variable expands to an empty string.
+    let name = name_in(node)?.filter(|name| !name.is_empty());
+    if let Some(external) = node.member("external") {
         let older = name_in(&external)?;
         if older.is_some() || external.boolean()? {
             return Ok(older.or(name).unwrap_or_else(|| key.to_owned()));
@@ -94,11 +95,11 @@ fn name_of(key: &str, place: &YamlNode<'_>, stack: &str) -> Result<String, Compo
 }
 
 fn warn_about_ignored_keys(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     known: &[&str],
     warnings: &mut Vec<String>,
 ) -> Result<(), ComposeError> {
-    let members = if place.is_mapping() { place.members()? } else { Vec::new() };
+    let members = if node.is_mapping() { node.members()? } else { Vec::new() };
     for (_, member) in members.iter().filter(|(name, _)| !known.contains(name)) {
         let path = member.path();
         warnings.push(format!(

@@ -65,7 +65,8 @@ const UNSUPPORTED: &[(&[&str], &str)] = &[
 /// A service whose secret and config IDs have not been resolved yet.
 pub(crate) struct StackService {
     pub(crate) spec: ServiceSpec,
-    /// Each `source` is a name in the cluster, not a Compose key.
+    /// The service's secrets. Each `source` is the secret's name in the cluster, not its key in the
+    /// Compose file.
     pub(crate) secrets: Vec<GrantRequest>,
     pub(crate) configs: Vec<GrantRequest>,
     /// The secret that holds registry credentials.
@@ -74,87 +75,88 @@ pub(crate) struct StackService {
 
 pub(super) fn read(
     key: &str,
-    place: &YamlNode<'_>,
-    ([secrets, configs], beside): ([&[StackValue]; 2], &TopLevelResources),
-    around: &StackContext<'_>,
+    node: &YamlNode<'_>,
+    ([secrets, configs], top_level): ([&[StackValue]; 2], &TopLevelResources),
+    context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<StackService, ComposeError> {
-    check_service_keys(place, warnings)?;
+    check_service_keys(node, warnings)?;
     let default = Stop::default();
     let mut task = TaskSpec {
-        command: words(place, "command")?,
-        env: environment(place, around)?,
-        hostname: parse_optional(place, "hostname", Hostname::parse)?,
-        workdir: parse_optional(place, "working_dir", Workdir::parse)?.unwrap_or_default(),
+        command: words(node, "command")?,
+        env: environment(node, context)?,
+        hostname: parse_optional(node, "hostname", Hostname::parse)?,
+        workdir: parse_optional(node, "working_dir", Workdir::parse)?.unwrap_or_default(),
         stop: Stop {
-            signal: parse_optional(place, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
-            grace_ns: place
+            signal: parse_optional(node, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
+            grace_ns: node
                 .member("stop_grace_period")
                 .map(|time| time.time())
                 .transpose()?
                 .unwrap_or(default.grace_ns),
         },
-        health: place.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
+        health: node.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
         ..TaskSpec::default()
     };
-    let mut start = read_start(key, place, beside, around, warnings)?;
+    let mut start = read_start(key, node, top_level, context, warnings)?;
     if start.image.is_empty() {
         // Without an image, the entrypoint is just the start of the command.
         let entrypoint = std::mem::take(&mut start.entrypoint);
         task.command.splice(..0, entrypoint);
         if task.command.is_empty() {
-            return Err(place.type_error("a service with an image or a command"));
+            return Err(node.type_error("a service with an image or a command"));
         }
     }
-    task.set_start(start).map_err(|error| place.refused(error))?;
-    let own = place.member("x-coffer");
+    task.set_start(start).map_err(|error| node.refused(error))?;
+    let own = node.member("x-coffer");
     let registry = own.map(|own| read_extension(&own, &mut task)).transpose()?.flatten();
-    let name = ServiceName::parse(&format!("{}_{key}", around.stack));
-    let mut spec = ServiceSpec::of(name.map_err(|error| place.refused(error))?, task);
-    if let Some(rule) = place.member("restart") {
+    let name = ServiceName::parse(&format!("{}_{key}", context.stack));
+    let mut spec = ServiceSpec::of(name.map_err(|error| node.refused(error))?, task);
+    if let Some(rule) = node.member("restart") {
         // `deploy.restart_policy` overrides this if both are set.
         spec.restart = plain_restart(&rule)?;
     }
-    match place.member("deploy") {
-        Some(deploy) => read_deploy(&deploy, around.stack, &mut spec)?,
-        None => spec.labels = checked_labels(None, around.stack)?,
+    match node.member("deploy") {
+        Some(deploy) => read_deploy(&deploy, context.stack, &mut spec)?,
+        None => spec.labels = checked_labels(None, context.stack)?,
     }
     Ok(StackService {
         spec,
         registry,
-        secrets: grants(Class::Secret, place, secrets)?,
-        configs: grants(Class::Config, place, configs)?,
+        secrets: grants(Class::Secret, node, secrets)?,
+        configs: grants(Class::Config, node, configs)?,
     })
 }
 
-fn words(place: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
-    Ok(place.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
+fn words(node: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
+    Ok(node.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
 }
 
-/// Parses the image and its container options, or the limits of a plain command.
+/// Parses a service's image and container options. For a service without an image, only the
+/// resource limits apply.
 fn read_start(
     key: &str,
-    place: &YamlNode<'_>,
-    beside: &TopLevelResources,
-    around: &StackContext<'_>,
+    node: &YamlNode<'_>,
+    top_level: &TopLevelResources,
+    context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Start, ComposeError> {
     let text =
-        |name: &str| Ok(place.member(name).map(|one| one.text()).transpose()?.unwrap_or_default());
+        |name: &str| Ok(node.member(name).map(|one| one.text()).transpose()?.unwrap_or_default());
     let mut start = Start {
         image: text("image")?,
-        entrypoint: words(place, "entrypoint")?,
+        entrypoint: words(node, "entrypoint")?,
         user: text("user")?,
         ..Start::default()
     };
     let options = &mut start.options;
     if start.image.is_empty() {
-        let resources = place.member("deploy").and_then(|deploy| deploy.member("resources"));
+        let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
         if let Some(resources) = &resources {
             options.limits = container::read_resources(resources)?.0;
         }
         let reserved = resources.and_then(|resources| resources.member("reservations"));
-        let of_images = container::KEYS.iter().find_map(|name| place.member(name)).or(reserved);
+        let of_images = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
         if let Some(member) = of_images {
             let (path, instead) =
                 (member.path().to_owned(), "it only applies to services with an image");
@@ -163,32 +165,29 @@ fn read_start(
         let ignored = |one: YamlNode<'_>| {
             format!("{} is ignored: commands use the node's network", one.path())
         };
-        warnings.extend(place.member("networks").map(ignored));
+        warnings.extend(node.member("networks").map(ignored));
     } else {
-        *options = container::read(place, beside, around, warnings)?;
-        (options.network, options.networks) = beside.networks.of_service(key, place, warnings)?;
+        *options = container::read(node, top_level, context, warnings)?;
+        (options.network, options.networks) = top_level.networks.of_service(key, node, warnings)?;
     }
-    container::read_streams(place, options)?;
-    warnings.extend(start.drop_streams_of_command().map(|why| format!("{}: {why}", place.path())));
+    container::read_streams(node, options)?;
+    warnings.extend(start.drop_streams_of_command().map(|why| format!("{}: {why}", node.path())));
     Ok(start)
 }
 
 /// Parses a string member, treating an empty string as missing.
 fn parse_optional<T, E: std::fmt::Display>(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Option<T>, ComposeError> {
     let member =
-        place.member(name).filter(|member| !member.text().is_ok_and(|text| text.is_empty()));
+        node.member(name).filter(|member| !member.text().is_ok_and(|text| text.is_empty()));
     member.map(|member| member.parsed(parse)).transpose()
 }
 
-fn check_service_keys(
-    place: &YamlNode<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<(), ComposeError> {
-    for (name, member) in place.members()? {
+fn check_service_keys(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeError> {
+    for (name, member) in node.members()? {
         let not_done = UNSUPPORTED.iter().find(|(names, _)| names.contains(&name));
         if let Some((_, instead)) = not_done {
             return Err(ComposeError::Unsupported { path: member.path().to_owned(), instead });
@@ -196,21 +195,21 @@ fn check_service_keys(
         if IGNORED.contains(&name) {
             warnings.push(format!("{} is ignored", member.path()));
         } else if ![KEYS, container::KEYS, IGNORED].iter().any(|known| known.contains(&name)) {
-            let path = place.path().to_owned();
+            let path = node.path().to_owned();
             return Err(ComposeError::Unknown { path, key: name.to_owned() });
         }
     }
     Ok(())
 }
 
-/// Merges `env_file` and then `environment`. A bare name takes its value from the caller's
-/// environment.
+/// Returns a service's environment variables, with `environment` overriding `env_file`. A name
+/// without a value takes its value from this process's environment.
 fn environment(
-    place: &YamlNode<'_>,
-    around: &StackContext<'_>,
+    node: &YamlNode<'_>,
+    context: &StackContext<'_>,
 ) -> Result<Vec<String>, ComposeError> {
     let mut pairs = Vec::new();
-    if let Some(files) = place.member("env_file") {
+    if let Some(files) = node.member("env_file") {
         for file in files.texts()? {
             let read = environment::read(Path::new(&file));
             pairs.extend(read.map_err(|error| {
@@ -219,17 +218,18 @@ fn environment(
             })?);
         }
     }
-    if let Some(environment) = place.member("environment") {
+    if let Some(environment) = node.member("environment") {
         pairs.extend(environment.pairs()?);
     }
-    let mut env = environment::resolve(pairs, around.variables);
-    // Sort the list so that reordering it does not replace every task.
+    let mut env = environment::resolve(pairs, context.variables);
+    // Sort the variables, so that merely reordering them in the file does not change the spec and
+    // restart every task.
     env.sort();
     Ok(env)
 }
 
-fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
-    place.check_keys(&[
+fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
+    node.check_keys(&[
         "test",
         "interval",
         "timeout",
@@ -238,10 +238,10 @@ fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         "start_interval",
         "disable",
     ])?;
-    let time = |name: &str| place.member(name).map(|time| time.time()).transpose();
-    let is_off = place.member("disable").map(|off| off.boolean()).transpose()?.unwrap_or(false);
+    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let is_off = node.member("disable").map(|off| off.boolean()).transpose()?.unwrap_or(false);
     let by_shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
-    let test = match place.member("test") {
+    let test = match node.member("test") {
         Some(line) if line.is_text() => by_shell(line.text()?),
         Some(words) => {
             let mut words = words.texts()?;
@@ -250,7 +250,7 @@ fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
                 ("NONE", None) => return Ok(None),
                 ("CMD", Some(_)) => words,
                 ("CMD-SHELL", Some(line)) => by_shell(line.clone()),
-                _ => return Err(place.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
+                _ => return Err(node.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
             }
         }
         None => Vec::new(),
@@ -259,7 +259,7 @@ fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         return Ok(None);
     }
     let default = Health::of(test);
-    let retries = place.member("retries").map(|retries| retries.small_number()).transpose()?;
+    let retries = node.member("retries").map(|retries| retries.small_number()).transpose()?;
     Ok(Some(Health {
         interval_ns: time("interval")?.unwrap_or(default.interval_ns),
         timeout_ns: time("timeout")?.unwrap_or(default.timeout_ns),
@@ -271,13 +271,13 @@ fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
 }
 
 fn read_deploy(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     stack: &str,
     spec: &mut ServiceSpec,
 ) -> Result<(), ComposeError> {
-    place.check_keys(&[
+    node.check_keys(&[
         "mode",
-        // Parsed with the container options.
+        // `resources` is parsed together with the container options.
         "resources",
         "replicas",
         "labels",
@@ -287,36 +287,32 @@ fn read_deploy(
         "placement",
         "endpoint_mode",
     ])?;
-    spec.labels = checked_labels(place.member("labels"), stack)?;
-    let mode = place.member("mode");
+    spec.labels = checked_labels(node.member("labels"), stack)?;
+    let mode = node.member("mode");
     let mode = mode.map(|mode| mode.word("replicated, global, replicated-job or global-job"));
     spec.mode = mode.transpose()?.unwrap_or_default();
-    let replicas = place.member("replicas");
+    let replicas = node.member("replicas");
     if spec.is_global() && replicas.is_some() {
-        return Err(place.type_error("specified without replicas when its mode is global"));
+        return Err(node.type_error("specified without replicas when its mode is global"));
     }
     let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
     spec.replicas = if spec.is_global() { 0 } else { replicas };
     let rules = |name: &str| {
-        place
-            .member(name)
-            .map(|rules| read_rules(&rules))
-            .transpose()
-            .map(Option::unwrap_or_default)
+        node.member(name).map(|rules| read_rules(&rules)).transpose().map(Option::unwrap_or_default)
     };
     spec.update = rules("update_config")?;
     spec.rollback = rules("rollback_config")?;
-    if let Some(policy) = place.member("restart_policy") {
+    if let Some(policy) = node.member("restart_policy") {
         spec.restart = restart(&policy)?;
     }
-    match place.member("placement") {
+    match node.member("placement") {
         Some(placement) => read_placement(&placement, spec),
         None => Ok(()),
     }
 }
 
-fn read_rules(place: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
-    place.check_keys(&[
+fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
+    node.check_keys(&[
         "parallelism",
         "delay",
         "monitor",
@@ -324,13 +320,13 @@ fn read_rules(place: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
         "max_failure_ratio",
         "order",
     ])?;
-    let time = |name: &str| place.member(name).map(|time| time.time()).transpose();
-    let action = place.member("failure_action");
+    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let action = node.member("failure_action");
     let action = action.map(|action| action.word("pause, continue or rollback")).transpose()?;
-    let order = place.member("order");
+    let order = node.member("order");
     let order = order.map(|order| order.word("stop-first or start-first")).transpose()?;
-    let ratio = place.member("max_failure_ratio").map(|ratio| ratio.permille()).transpose()?;
-    let parallelism = place.member("parallelism").map(|number| number.number()).transpose()?;
+    let ratio = node.member("max_failure_ratio").map(|ratio| ratio.permille()).transpose()?;
+    let parallelism = node.member("parallelism").map(|number| number.number()).transpose()?;
     let default = UpdateRules::default();
     Ok(UpdateRules {
         parallelism: parallelism.unwrap_or(default.parallelism),
@@ -342,28 +338,28 @@ fn read_rules(place: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
     })
 }
 
-/// Parses the short restart syntax: `type_error`, `always`, `unless-stopped`, `on-failure` or
+/// Parses the short restart syntax: `no`, `always`, `unless-stopped`, `on-failure` or
 /// `on-failure:3`.
-fn plain_restart(place: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
-    let text = place.text()?;
+fn plain_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
+    let text = node.text()?;
     let (word, attempts) = text.split_once(':').unwrap_or((&text, "0"));
     let condition = match word {
         "no" | "false" => RestartCondition::Never,
         "always" | "unless-stopped" => RestartCondition::Always,
         "on-failure" => RestartCondition::OnFailure,
-        _ => return Err(place.type_error("no, always, unless-stopped or on-failure")),
+        _ => return Err(node.type_error("no, always, unless-stopped or on-failure")),
     };
     let attempts_max =
-        attempts.parse().map_err(|_| place.type_error("on-failure:N, where N is a number"))?;
+        attempts.parse().map_err(|_| node.type_error("on-failure:N, where N is a number"))?;
     Ok(RestartPolicy { condition, attempts_max, ..RestartPolicy::default() })
 }
 
-fn restart(place: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
-    place.check_keys(&["condition", "delay", "max_attempts", "window"])?;
-    let time = |name: &str| place.member(name).map(|time| time.time()).transpose();
-    let condition = place.member("condition");
+fn restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
+    node.check_keys(&["condition", "delay", "max_attempts", "window"])?;
+    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let condition = node.member("condition");
     let condition = condition.map(|one| one.word("none, on-failure or any")).transpose()?;
-    let attempts = place.member("max_attempts").map(|number| number.small_number()).transpose()?;
+    let attempts = node.member("max_attempts").map(|number| number.small_number()).transpose()?;
     let default = RestartPolicy::default();
     Ok(RestartPolicy {
         condition: condition.unwrap_or(default.condition),
@@ -373,12 +369,12 @@ fn restart(place: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     })
 }
 
-fn read_placement(place: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
-    place.check_keys(&["constraints", "preferences", "max_replicas_per_node"])?;
-    let most = place.member("max_replicas_per_node").map(|most| most.number()).transpose()?;
-    let constraints = place.member("constraints").map(|list| list.texts()).transpose()?;
+fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
+    node.check_keys(&["constraints", "preferences", "max_replicas_per_node"])?;
+    let most = node.member("max_replicas_per_node").map(|most| most.number()).transpose()?;
+    let constraints = node.member("constraints").map(|list| list.texts()).transpose()?;
     let mut preferences = Vec::new();
-    let spreads = place.member("preferences").map(|list| list.list()).transpose()?;
+    let spreads = node.member("preferences").map(|list| list.list()).transpose()?;
     for preference in spreads.unwrap_or_default() {
         preference.check_keys(&["spread"])?;
         let spread = preference
@@ -387,27 +383,28 @@ fn read_placement(place: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), Co
         preferences.push(format!("spread={}", spread.text()?));
     }
     let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
-    let placement = placement.map_err(|error| place.refused(error))?;
+    let placement = placement.map_err(|error| node.refused(error))?;
     spec.placement = Placement { max_per_node: most.unwrap_or(0), ..placement };
     Ok(())
 }
 
 /// Parses the `x-coffer` extension.
 fn read_extension(
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     task: &mut TaskSpec,
 ) -> Result<Option<GrantRequest>, ComposeError> {
-    place.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
-    let update = place.member("secret_update");
+    node.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
+    let update = node.member("secret_update");
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
-    let signal = parse_optional(place, "secret_signal", Signal::parse)?;
+    let signal = parse_optional(node, "secret_signal", Signal::parse)?;
     task.follow =
-        Follow::of(update.unwrap_or_default(), signal).map_err(|error| place.refused(error))?;
-    if let Some(isolation) = place.member("isolation") {
+        Follow::of(update.unwrap_or_default(), signal).map_err(|error| node.refused(error))?;
+    if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
     }
-    let registry = place.member("registry_secret").map(|secret| {
-        // This is a name in the cluster rather than a Compose key, since the secret is not mounted.
+    let registry = node.member("registry_secret").map(|secret| {
+        // The registry secret is not mounted, so it is referenced by its name in the cluster rather
+        // than by a key in the Compose file.
         grant::parse(&secret.text()?).map_err(|_| secret.type_error("the name of a secret"))
     });
     registry.transpose()
@@ -416,24 +413,24 @@ fn read_extension(
 /// Parses a service's secrets or configs, in the short or long syntax.
 fn grants(
     class: Class,
-    place: &YamlNode<'_>,
+    node: &YamlNode<'_>,
     known: &[StackValue],
 ) -> Result<Vec<GrantRequest>, ComposeError> {
-    let Some(list) = place.member(&format!("{class}s")) else { return Ok(Vec::new()) };
-    let one = |place: &YamlNode<'_>| {
-        let text = |name: &str| place.member(name).map(|one| one.text()).transpose();
-        let key = if place.is_text() {
-            place.text()?
+    let Some(list) = node.member(&format!("{class}s")) else { return Ok(Vec::new()) };
+    let one = |node: &YamlNode<'_>| {
+        let text = |name: &str| node.member(name).map(|one| one.text()).transpose();
+        let key = if node.is_text() {
+            node.text()?
         } else {
-            place.check_keys(&["source", "target", "uid", "gid", "mode"])?;
-            text("source")?.ok_or_else(|| place.type_error("a mapping with a source"))?
+            node.check_keys(&["source", "target", "uid", "gid", "mode"])?;
+            text("source")?.ok_or_else(|| node.type_error("a mapping with a source"))?
         };
         let found = known.iter().find(|value| value.key == key);
         let value = found.ok_or_else(|| {
-            let path = place.path().to_owned();
+            let path = node.path().to_owned();
             ComposeError::Undefined { path, class, name: key.clone() }
         })?;
-        let mode = place.member("mode").map(|mode| {
+        let mode = node.member("mode").map(|mode| {
             if mode.is_text() {
                 parse_mode(&mode.text()?).map_err(|_| mode.type_error("a mode such as 0440"))
             } else {

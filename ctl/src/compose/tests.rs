@@ -162,7 +162,7 @@ fn errors_include_path_but_no_values() {
         ),
         (
             "secrets: { a: { content: hunter2, file: x } }",
-            "secrets.a needs exactly one of file, environment, content, driver and external",
+            "secrets.a needs exactly one of file, environment, content, driver or external",
         ),
         ("secrets: { a: { content: [hunter2] } }", "secrets.a.content must be a string"),
         (
@@ -189,7 +189,7 @@ fn errors_include_path_but_no_values() {
         ),
         (
             "services: { a: { image: x, secrets: [b] } }",
-            "services.a.secrets.[0]: there is no secret b in the file's secrets",
+            "services.a.secrets.[0]: secret b is not defined in the top-level 'secrets' section",
         ),
         (
             "services: { a: { image: 'x${' } }",

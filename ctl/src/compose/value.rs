@@ -26,7 +26,7 @@ pub(crate) enum Source {
     /// A variable in the caller's environment.
     Environment(String),
     Content(Zeroizing<String>),
-    /// A secret driver plugin on the managers.
+    /// The name of a secret driver plugin, which runs on the managers and provides the value.
     Driver(String),
     /// An existing object that the stack does not own.
     External,
@@ -49,17 +49,17 @@ const CONFIG: &[&str] =
 pub(super) fn read(
     class: Class,
     key: &str,
-    place: &YamlNode<'_>,
-    around: &StackContext<'_>,
+    node: &YamlNode<'_>,
+    context: &StackContext<'_>,
 ) -> Result<StackValue, ComposeError> {
-    place.check_keys(if class == Class::Secret { SECRET } else { CONFIG })?;
-    if let Some(options) = place.member("driver_opts") {
+    node.check_keys(if class == Class::Secret { SECRET } else { CONFIG })?;
+    if let Some(options) = node.member("driver_opts") {
         let instead = "drivers receive only the secret's name and labels";
         return Err(ComposeError::Unsupported { path: options.path().to_owned(), instead });
     }
-    let text = |name: &str| place.member(name).map(|member| member.text()).transpose();
+    let text = |name: &str| node.member(name).map(|member| member.text()).transpose();
     let mut name = text("name")?;
-    let is_external = match place.member("external") {
+    let is_external = match node.member("external") {
         // The legacy syntax is `external: { name: ... }`.
         Some(external) if external.member("name").is_some() => {
             name = external.member("name").map(|name| name.text()).transpose()?;
@@ -77,19 +77,19 @@ pub(super) fn read(
     ];
     let mut sources = sources.into_iter().flatten();
     let (Some(source), None) = (sources.next(), sources.next()) else {
-        return Err(ComposeError::Source { path: place.path().to_owned() });
+        return Err(ComposeError::Source { path: node.path().to_owned() });
     };
     if is_external {
-        let key = ["labels", "template_driver"].into_iter().find(|key| place.member(key).is_some());
+        let key = ["labels", "template_driver"].into_iter().find(|key| node.member(key).is_some());
         if let Some(key) = key {
-            return Err(ComposeError::External { path: place.path().to_owned(), key });
+            return Err(ComposeError::External { path: node.path().to_owned(), key });
         }
     }
-    let own = if is_external { key.to_owned() } else { format!("{}_{key}", around.stack) };
+    let own = if is_external { key.to_owned() } else { format!("{}_{key}", context.stack) };
     Ok(StackValue {
         key: key.to_owned(),
         name: name.unwrap_or(own),
-        labels: stack_labels(place.member("labels"), around.stack)?,
+        labels: stack_labels(node.member("labels"), context.stack)?,
         template_driver: text("template_driver")?.unwrap_or_default(),
         source,
     })

@@ -1,5 +1,5 @@
-//! Variable interpolation in Compose files: `$NAME`, `${NAME}`, and the modifiers for unset
-//! variables.
+//! Variable interpolation in Compose files: `$NAME`, `${NAME}`, and forms such as
+//! `${NAME:-default}`.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ const DEPTH_MAX: usize = 8;
 /// The sections in which variables are expanded, as in Docker.
 const PARTS: &[&str] = &["services", "secrets", "configs", "networks", "volumes"];
 
-/// The caller's environment, and the referenced variables that were not set.
+/// Expands variables from the user's environment, and records any that were referenced but not set.
 pub(super) struct Variables<'a> {
     known: &'a dyn Fn(&str) -> Option<String>,
     is_shown: bool,

@@ -14,7 +14,7 @@ pub(crate) enum ComposeError {
     Syntax { file: String, reason: String },
     #[error("{path} must be {expected}")]
     Type { path: String, expected: &'static str },
-    /// The message matches Docker's.
+    /// A mapping has an unknown key. The message matches Docker's.
     #[error("{path} Additional property {key} is not allowed")]
     Unknown { path: String, key: String },
     #[error("{path} is not supported: {instead}")]
@@ -23,11 +23,11 @@ pub(crate) enum ComposeError {
     Variable { path: String },
     #[error("required variable {name} is missing a value: {reason}")]
     VariableMissing { name: String, reason: String },
-    #[error("{path} needs exactly one of file, environment, content, driver and external")]
+    #[error("{path} needs exactly one of file, environment, content, driver or external")]
     Source { path: String },
     #[error("{path} is external, so it cannot set {key}")]
     External { path: String, key: &'static str },
-    #[error("{path}: there is no {class} {name} in the file's {class}s")]
+    #[error("{path}: {class} {name} is not defined in the top-level '{class}s' section")]
     Undefined { path: String, class: coffer_core::secret::Class, name: String },
     #[error("{path}: {reason}")]
     Refused { path: String, reason: String },
@@ -155,8 +155,8 @@ impl<'a> YamlNode<'a> {
 
     pub(super) fn list(&self) -> Result<Vec<Self>, ComposeError> {
         let list = self.value.as_array().ok_or_else(|| self.type_error("a list"))?;
-        let place = |(at, value)| self.child(&format!("[{at}]"), value);
-        Ok(list.iter().enumerate().map(place).collect())
+        let node = |(at, value)| self.child(&format!("[{at}]"), value);
+        Ok(list.iter().enumerate().map(node).collect())
     }
 
     /// Parses a list of strings, or a single string.
@@ -188,8 +188,8 @@ impl<'a> YamlNode<'a> {
         let members =
             self.value.as_object().ok_or_else(|| self.type_error("a mapping or a list"))?;
         let pair = |(name, value): (&String, &'a Value)| {
-            let place = self.child(name, value);
-            let value = (!value.is_null()).then(|| place.text()).transpose()?;
+            let node = self.child(name, value);
+            let value = (!value.is_null()).then(|| node.text()).transpose()?;
             Ok((name.clone(), value))
         };
         members.iter().map(pair).collect()

@@ -30,7 +30,7 @@ pub(crate) enum SelectionError {
     NotLocal(String),
 }
 
-/// A flag's value and its source.
+/// A flag's value, and whether it came from the command line or from an environment variable.
 pub(crate) enum FlagValue {
     FromFlag(String),
     FromEnv(String),
@@ -84,7 +84,7 @@ impl HostSelection {
     }
 
     /// Returns the value of `--context`, if it was passed.
-    pub(crate) fn typed_context(&self) -> Option<&str> {
+    pub(crate) fn context_flag(&self) -> Option<&str> {
         if let Self::FromFlag(name) = self { Some(name) } else { None }
     }
 

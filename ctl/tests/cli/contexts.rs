@@ -22,11 +22,11 @@ impl User {
         Self(home)
     }
 
-    fn types(&self, line: &str) -> Run {
-        self.types_with(&[], line)
+    fn run_line(&self, line: &str) -> Run {
+        self.run_line_with(&[], line)
     }
 
-    fn types_with(&self, variables: &[(&str, &str)], line: &str) -> Run {
+    fn run_line_with(&self, variables: &[(&str, &str)], line: &str) -> Run {
         let mut command = coffer();
         command.env_remove("XDG_CONFIG_HOME").env_remove("SSH_AUTH_SOCK");
         command.env("HOME", self.0.path("")).envs(variables.iter().copied()).args(line.split(' '));
@@ -37,7 +37,7 @@ impl User {
 #[test]
 fn precedence_is_flags_then_environment_then_current_context() {
     let user = User::new();
-    assert_eq!(user.types("context use prod"), printed("prod\n"));
+    assert_eq!(user.run_line("context use prod"), printed("prod\n"));
     let (host, context) = (("COFFER_HOST", "unix:///env"), ("COFFER_CONTEXT", "test"));
     for (variables, line, expected) in [
         (&[][..], "context env", "tcp://prod:2376"),
@@ -48,7 +48,7 @@ fn precedence_is_flags_then_environment_then_current_context() {
         (&[host], "--context local context env", "unix:///run/coffer/coffer.sock"),
         (&[context], "--context test context env -H unix:///flag", "unix:///flag"),
     ] {
-        let said = user.types_with(variables, line).stdout;
+        let said = user.run_line_with(variables, line).stdout;
         assert!(said.starts_with(&format!("export DOCKER_HOST='{expected}'\n")), "{line}: {said}");
     }
 }
@@ -56,16 +56,16 @@ fn precedence_is_flags_then_environment_then_current_context() {
 #[test]
 fn contexts_can_be_listed_selected_and_removed() {
     let user = User::new();
-    user.types("context use test");
+    user.run_line("context use test");
     let table = "NAME      IDENTITY   LOGIN        ADDRESSES\n\
                  local                             unix:///run/coffer/coffer.sock\n\
                  prod      alice      logged out   prod:2376, b:1\n\
                  test *    alice      logged out   test:2376, b:1\n";
-    assert_eq!(user.types("context ls"), printed(table));
-    let env = user.types_with(&[("XDG_RUNTIME_DIR", "/run/it's")], "context env").stdout;
+    assert_eq!(user.run_line("context ls"), printed(table));
+    let env = user.run_line_with(&[("XDG_RUNTIME_DIR", "/run/it's")], "context env").stdout;
     assert!(env.ends_with("=1\nexport DOCKER_CERT_PATH='/run/it'\\''s/coffer/test'\n"), "{env}");
-    assert_eq!(user.types("context rm test"), printed("test\n"));
-    let left = user.types("context ls --format {{.Name}}:{{.Current}}");
+    assert_eq!(user.run_line("context rm test"), printed("test\n"));
+    let left = user.run_line("context ls --format {{.Name}}:{{.Current}}");
     assert_eq!(left, printed("local:true\nprod:false\n"));
 }
 
@@ -82,7 +82,7 @@ fn expired_login_exits_with_4() {
             "your login to test is no longer valid: run 'coffer login --context test'\n",
         ),
     ] {
-        let run = user.types(line);
+        let run = user.run_line(line);
         assert_eq!((run.code, run.stderr.as_str()), (Some(4), text), "{line}");
     }
 }
@@ -90,7 +90,7 @@ fn expired_login_exits_with_4() {
 #[test]
 fn local_only_commands_reject_remote_context() {
     let user = User::new();
-    user.types("context use prod");
+    user.run_line("context use prod");
     for line in [
         "swarm init",
         "swarm join --token t a:1",
@@ -98,7 +98,7 @@ fn local_only_commands_reject_remote_context() {
         "swarm unlock",
         "backup save --recipient r -",
     ] {
-        let run = user.types(line);
+        let run = user.run_line(line);
         let is_refused = run.stderr.contains("the current context is 'prod'");
         assert!(run.code == Some(1) && is_refused, "{line}: {run:?}");
     }
@@ -129,14 +129,14 @@ fn login_and_access_errors_include_hints() {
         ("access update bob", 125, "--add-user"),
         ("can-i read node/a", 125, "use just 'node'"),
     ] {
-        let run = user.types(line);
+        let run = user.run_line(line);
         assert!(run.code == Some(code) && run.stderr.contains(text), "{line}: {run:?}");
     }
 }
 
 #[test]
 fn roles_table_explains_use_permission() {
-    let said = User::new().types("access roles").stdout;
+    let said = User::new().run_line("access roles").stdout;
     let deployer =
         "deployer    s u         s r u w x   s r w x   s         s         -         -\n";
     assert!(said.contains(deployer) && said.contains("'use' keeps a value out of"), "{said}");

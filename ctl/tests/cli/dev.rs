@@ -89,7 +89,7 @@ fn cluster_stays_up_until_signaled() {
         assert_eq!(child.wait().unwrap().code(), Some(0), "{signal:?}");
         assert!(rest.ends_with("Stopped. The temporary cluster has been removed.\n"), "{rest}");
         assert_eq!(leftovers(&scratch), 0);
-        *fake.kept() = crate::fake::FakeState::default();
+        *fake.state() = crate::fake::FakeState::default();
     }
 }
 

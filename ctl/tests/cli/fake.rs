@@ -38,20 +38,20 @@ const NOT_A_MANAGER: &str = "This node is not a swarm manager.";
 pub(crate) const NODE: &str = "nnnnnnnnnnnnnnnnnnnnnnnnn";
 pub(crate) const TASK: &str = "tttttttttttttttttttttttttt";
 
-/// 2026-11-20T20:31:12.518797996Z
+/// The creation time of every fake object: 2026-11-20T20:31:12.518797996Z.
 const CREATED_AT: i64 = 1_795_206_672_518_797_996;
 
 /// The fake daemon's state.
 #[derive(Default)]
 pub(crate) struct FakeState {
     initialized: bool,
-    /// Keyed by name.
+    /// The secrets, keyed by name.
     pub(crate) secrets: BTreeMap<String, StoredValue>,
     pub(crate) configs: BTreeMap<String, StoredValue>,
     pub(crate) services: BTreeMap<String, v1::Service>,
-    /// Sorted oldest first. Events before the first one count as discarded.
+    /// The event history, oldest first. Any earlier events are treated as discarded.
     pub(crate) events: Vec<v1::Event>,
-    pub(crate) events_end: bool,
+    pub(crate) closes_event_stream: bool,
     /// The time of the newest discarded event.
     pub(crate) forgotten_until: i64,
     pub(crate) records: Vec<v1::AuditRecord>,
@@ -60,7 +60,7 @@ pub(crate) struct FakeState {
     pub(crate) key_rotations: usize,
     pub(crate) node_updates: Vec<v1::UpdateNodeRequest>,
     /// Whether node list requests hang forever.
-    pub(crate) is_silent: bool,
+    pub(crate) node_list_hangs: bool,
 }
 
 fn pending(key: &str) -> v1::PendingUnlockKey {
@@ -70,14 +70,14 @@ fn pending(key: &str) -> v1::PendingUnlockKey {
 /// A running fake daemon and its socket.
 pub(crate) struct Fake {
     scratch: Scratch,
-    kept: Arc<Mutex<FakeState>>,
+    state: Arc<Mutex<FakeState>>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Fake {
     pub(crate) fn start() -> Self {
         let scratch = Scratch::new();
-        let kept = Arc::new(Mutex::new(FakeState::default()));
+        let state = Arc::new(Mutex::new(FakeState::default()));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -86,16 +86,16 @@ impl Fake {
         let entered = runtime.enter();
         let listener = UnixListener::bind(scratch.path("fake.sock")).expect("bind the socket");
         drop(entered);
-        runtime.spawn(serve(listener, FakeService(Arc::clone(&kept))));
-        Self { scratch, kept, _runtime: runtime }
+        runtime.spawn(serve(listener, FakeService(Arc::clone(&state))));
+        Self { scratch, state, _runtime: runtime }
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
         self.scratch.path("fake.sock")
     }
 
-    pub(crate) fn kept(&self) -> MutexGuard<'_, FakeState> {
-        self.kept.lock().expect("the lock is not poisoned")
+    pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     /// Runs `coffer` against this daemon.
@@ -104,7 +104,8 @@ impl Fake {
     }
 }
 
-/// Returns a stub `cofferd` script that records its arguments and symlinks to an existing socket.
+/// Returns a shell script that stands in for `cofferd`. It writes its arguments to `notes`, and
+/// makes its socket path a symlink to `socket`.
 pub(crate) fn daemon_script(socket: &Path, notes: &Path) -> String {
     format!(
         "#!/bin/sh\necho \"$@\" > {}\n\
@@ -128,7 +129,7 @@ async fn serve(listener: UnixListener, answers: FakeService) {
 struct FakeService(Arc<Mutex<FakeState>>);
 
 impl FakeService {
-    fn kept(&self) -> MutexGuard<'_, FakeState> {
+    fn state(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().expect("the lock is not poisoned")
     }
 }
@@ -167,7 +168,7 @@ fn answer<T>(message: T) -> RpcResult<T> {
 #[tonic::async_trait]
 impl Swarm for FakeService {
     async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
-        let was = std::mem::replace(&mut self.kept().initialized, true);
+        let was = std::mem::replace(&mut self.state().initialized, true);
         if was {
             return Err(Status::unavailable("This node is already part of a swarm."));
         }
@@ -196,7 +197,7 @@ impl Swarm for FakeService {
         &self,
         request: Request<v1::UnlockKeyRequest>,
     ) -> RpcResult<v1::UnlockKeyResponse> {
-        if !self.kept().initialized {
+        if !self.state().initialized {
             return answer(v1::UnlockKeyResponse::default());
         }
         let pending_key = request.into_inner().rotate.then(|| pending("SWMKEY-1-new"));
@@ -225,11 +226,11 @@ impl Swarm for FakeService {
         &self,
         _: Request<v1::InspectSwarmRequest>,
     ) -> RpcResult<v1::InspectSwarmResponse> {
-        let kept = self.kept();
-        if !kept.initialized {
+        let state = self.state();
+        if !state.initialized {
             return Err(Status::unavailable(NOT_A_MANAGER));
         }
-        let index = kept.events.last().map_or(0, |event| event.index);
+        let index = state.events.last().map_or(0, |event| event.index);
         let root_certificate = ROOT.to_owned();
         answer(v1::InspectSwarmResponse {
             index,
@@ -271,7 +272,7 @@ impl Swarm for FakeService {
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
-        let initialized = self.kept().initialized;
+        let initialized = self.state().initialized;
         let warning = v1::Warning {
             text: "there is no leader".to_owned(),
             cure: "start managers".to_owned(),
@@ -290,7 +291,7 @@ impl Swarm for FakeService {
         &self,
         _: Request<v1::RotateKeysRequest>,
     ) -> RpcResult<v1::RotateKeysResponse> {
-        self.kept().key_rotations += 1;
+        self.state().key_rotations += 1;
         answer(v1::RotateKeysResponse { status: self.next_status(), index: 1 })
     }
 
@@ -307,7 +308,7 @@ impl Swarm for FakeService {
         &self,
         _: Request<v1::KeyStatusRequest>,
     ) -> RpcResult<Self::WatchKeysStream> {
-        let all = self.kept().keys.clone().into_iter();
+        let all = self.state().keys.clone().into_iter();
         let all = all.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
         answer(Box::pin(stream::iter(all).chain(stream::pending())))
     }
@@ -328,7 +329,7 @@ impl Swarm for FakeService {
 
 impl FakeService {
     fn next_status(&self) -> Option<v1::KeyStatus> {
-        let keys = &mut self.kept().keys;
+        let keys = &mut self.state().keys;
         if keys.len() > 1 { keys.pop_front() } else { keys.front().cloned() }
     }
 }
@@ -336,8 +337,8 @@ impl FakeService {
 #[tonic::async_trait]
 impl Nodes for FakeService {
     async fn list(&self, _: Request<v1::ListNodesRequest>) -> RpcResult<v1::ListNodesResponse> {
-        let is_silent = self.kept().is_silent;
-        if is_silent {
+        let node_list_hangs = self.state().node_list_hangs;
+        if node_list_hangs {
             return std::future::pending().await;
         }
         let manager = v1::ManagerStatus {
@@ -415,7 +416,7 @@ impl Nodes for FakeService {
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> RpcResult<v1::ChangeResponse> {
-        self.kept().node_updates.push(request.into_inner());
+        self.state().node_updates.push(request.into_inner());
         answer(v1::ChangeResponse { index: 2 })
     }
 

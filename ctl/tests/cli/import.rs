@@ -31,7 +31,7 @@ fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &RequestLog) {
     let length = text.len();
     let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n\r\n{text}");
     asked.lock().expect("the lock is not poisoned").push(head);
-    // The client may have disconnected.
+    // Ignore write errors, since the client may have disconnected.
     stream.write_all(answer.as_bytes()).ok();
 }
 
@@ -62,12 +62,12 @@ fn env_import_creates_secrets_and_reports_skips() {
     let args = ["import", "env", "--label", "from=env", "--format", LINES, &file];
     let lines = "line 1||skipped|DB is redefined on line 6\nline 2|KEY|created|\nline 3|EMPTY|skipped|it is empty\nline 4|URL|created|'$' was not expanded: check this value\nline 5|_BAD|failed|invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]\nline 6|DB|created|\nline 7||skipped|HOME takes its value from the environment\n";
     assert_eq!(fake.run(&args, b""), one_failed(lines));
-    let kept = fake.kept();
+    let state = fake.state();
     for (name, value) in [("DB", &b"two"[..]), ("KEY", b"a\nb"), ("URL", b"x-$HOST")] {
-        assert_eq!(kept.secrets[name].values[&1], value, "{name}");
+        assert_eq!(state.secrets[name].values[&1], value, "{name}");
     }
-    assert_eq!(kept.secrets.len(), 3);
-    assert_eq!(kept.secrets["DB"].spec.labels["from"], "env");
+    assert_eq!(state.secrets.len(), 3);
+    assert_eq!(state.secrets["DB"].spec.labels["from"], "env");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn invalid_env_file_imports_and_leaks_nothing() {
     let text = "-, line 3: expected NAME=value, with letters, digits, '_', '.' and '-' in the name; nothing was \
                 imported\n";
     assert_eq!((run.code, run.stdout.as_str(), run.stderr.as_str()), (Some(1), "", text));
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
@@ -98,9 +98,9 @@ fn existing_secrets_change_only_with_rotate() {
     ] {
         assert_eq!(import(args), printed(expected), "{args:?}");
         let count = if args.contains(&"--dry-run") { 1 } else { 2 };
-        assert_eq!(fake.kept().secrets.len(), count, "{args:?}");
+        assert_eq!(fake.state().secrets.len(), count, "{args:?}");
     }
-    assert_eq!(fake.kept().secrets["db"].values[&2], b"two");
+    assert_eq!(fake.state().secrets["db"].values[&2], b"two");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn dir_import_creates_one_secret_per_file() {
     let folder = scratch.path("").display().to_string();
     let lines = ".hidden||skipped|a hidden file\nechoed|echoed|created|it ends with a newline, which was kept\nkey|key|created|\nlink||skipped|a symlink that points outside the directory\nmore||skipped|a directory: import it separately\nnone|none|skipped|it is empty\n";
     assert_eq!(fake.run(&["import", "dir", "--format", LINES, &folder], b""), printed(lines));
-    assert_eq!(fake.kept().secrets["echoed"].values[&1], b"b\n");
+    assert_eq!(fake.state().secrets["echoed"].values[&1], b"b\n");
 }
 
 const KV: &[Page] = &[
@@ -148,10 +148,10 @@ fn vault_import_creates_one_secret_per_key() {
     let lines = "app/db password|app-db-password|created|\napp/db port|app-db-port|created|not a string: imported as raw JSON\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
     assert_eq!(import("kv", "app"), one_failed(lines));
     assert_eq!(import("first", "db"), printed("db password|db-password|created|\n"));
-    let kept = fake.kept();
-    assert_eq!(kept.secrets["app-db-password"].values[&1], b"p\n");
-    assert_eq!(kept.secrets["app-db-port"].values[&1], b"1");
-    drop(kept);
+    let state = fake.state();
+    assert_eq!(state.secrets["app-db-password"].values[&1], b"p\n");
+    assert_eq!(state.secrets["app-db-port"].values[&1], b"1");
+    drop(state);
     let missing = import("kv", "kv/app").stderr;
     assert!(missing.starts_with("there is nothing to import in kv/kv/app"), "{missing}");
     let refused = import("none", "/").stderr;

@@ -1,5 +1,5 @@
-//! Tests that run the real `coffer` binary against no daemon, unrelated servers and a small fake
-//! daemon.
+//! Tests that run the real `coffer` binary. It talks to a small fake daemon, to a server that is
+//! not `cofferd`, or to no server at all.
 
 mod contexts;
 mod dev;

@@ -63,7 +63,7 @@ fn reenroll_prints_join_token_only_for_workers() {
 }
 
 #[test]
-fn confirm_sends_reported_hostname() {
+fn node_confirm_sends_the_reported_hostname() {
     let confirmed = Fake::start().run(&["node", "confirm", "hand"], b"");
     assert_eq!(confirmed.code, Some(0), "{confirmed:?}");
     assert!(confirmed.stdout.ends_with(" is confirmed as hand.\n"), "{confirmed:?}");
@@ -95,7 +95,7 @@ fn promote_and_demote_report_changes_and_no_ops() {
     ] {
         assert_eq!(fake.run(&args, b""), printed(text), "{args:?}");
     }
-    let roles: Vec<_> = fake.kept().node_updates.iter().map(|update| update.role).collect();
+    let roles: Vec<_> = fake.state().node_updates.iter().map(|update| update.role).collect();
     assert_eq!(roles, [Some(1), Some(0)]);
 }
 
@@ -106,7 +106,7 @@ fn node_update_sends_changes_and_prints_reference() {
     assert_eq!(fake.run(&args, b""), printed("host\n"));
     let args = ["node", "update", "--label-rm", "a", "--label-add", "c", "host"];
     assert_eq!(fake.run(&args, b""), printed("host\n"));
-    let updates = fake.kept().node_updates.clone();
+    let updates = fake.state().node_updates.clone();
     assert_eq!((updates[0].availability, updates[0].role), (Some(2), None));
     assert_eq!(updates[0].label_add.get("a").map(String::as_str), Some("b"));
     assert_eq!(
@@ -126,7 +126,7 @@ fn update_and_rm_resolve_self() {
     let fake = Fake::start();
     let update = ["node", "update", "--label-add", "a=b", "self"];
     assert_eq!(fake.run(&update, b""), printed("self\n"));
-    assert_eq!(fake.kept().node_updates[0].reference, NODE);
+    assert_eq!(fake.state().node_updates[0].reference, NODE);
     let text =
         format!("Error response from daemon: node {NODE} is not down and can't be removed\n");
     assert_eq!(fake.run(&["node", "rm", "self"], b""), failed("", &text));

@@ -14,7 +14,7 @@ use crate::verbs::{failed, printed};
 fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {
     let fake = Fake::start();
     for (name, value) in secrets {
-        fake.said(&["secret", "create", name, "-"], value);
+        fake.stdout_of(&["secret", "create", name, "-"], value);
     }
     fake
 }
@@ -26,10 +26,10 @@ fn mode(path: &Path) -> u32 {
 #[test]
 fn read_writes_exact_bytes_to_pipe_or_private_file() {
     let (fake, scratch) = (fake_with(&[("a", b"one")]), Scratch::new());
-    fake.said(&["secret", "rotate", "a", "-"], b"two\0");
-    assert_eq!(fake.said(&["secret", "read", "a"], b""), "two\0");
+    fake.stdout_of(&["secret", "rotate", "a", "-"], b"two\0");
+    assert_eq!(fake.stdout_of(&["secret", "read", "a"], b""), "two\0");
     let file = scratch.file("open", b"a longer text that everybody may read");
-    fake.said(&["secret", "read", "a@previous", "-o", file.to_str().unwrap()], b"");
+    fake.stdout_of(&["secret", "read", "a@previous", "-o", file.to_str().unwrap()], b"");
     assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"one".to_vec(), 0o600));
     let link = scratch.path("link");
     symlink(&file, &link).unwrap();
@@ -70,7 +70,7 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 fn secret_edit_uses_tmpfs_and_adds_no_newline() {
     let fake = fake_with(&[("a", b"one")]);
     assert_eq!(edit(&fake, "echo two >"), printed("a version 2\n"));
-    assert_eq!(fake.kept().secrets["a"].values[&2], b"two");
+    assert_eq!(fake.state().secrets["a"].values[&2], b"two");
     let same = "a already has this value: nothing was changed\n";
     assert_eq!(edit(&fake, "echo two >"), printed(same));
     assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{same}")));
@@ -94,7 +94,7 @@ fn conflicting_secret_edit_is_discarded() {
     assert_eq!(run.stderr, "Error response from daemon: update out of sequence\n");
     let file = Path::new(run.stdout.trim());
     assert!(file.ends_with("a") && !file.parent().unwrap().exists(), "{}", run.stdout);
-    assert_eq!(fake.kept().secrets["a"].values.len(), 2);
+    assert_eq!(fake.state().secrets["a"].values.len(), 2);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn exec_sets_variables_and_forwards_exit_code() {
     assert_eq!(exec(all, "echo \"$A,$B,$C\"; exit 7"), ended);
     for (line, code, text) in [
         ("exec --secret A=a --", 127, "cannot run /nowhere: no such file"),
-        ("exec --secret A=a --secret A=b --", 1, "the variable A is given twice"),
+        ("exec --secret A=a --secret A=b --", 1, "the variable A is specified more than once"),
         ("exec --secret A=zero --", 1, "the value of zero contains a NUL byte"),
         ("exec --secret A=none --", 1, "secret none not found"),
         ("exec --secret a --", 125, "expected VARIABLE=SECRET"),
@@ -124,10 +124,10 @@ fn export_round_trips_through_age_tar_and_import() {
     let large = vec![7; 70_000];
     let values: [(&str, &[u8]); 3] = [("s-a", b"1"), ("s-b", &[0xff; 512]), ("s-c", &large)];
     let (fake, scratch) = (fake_with(&values), Scratch::new());
-    fake.said(&["secret", "create", "other", "-"], b"x");
+    fake.stdout_of(&["secret", "create", "other", "-"], b"x");
     let (identity, file) = (age::x25519::Identity::generate(), scratch.path("export"));
     let (recipient, path) = (identity.to_public().to_string(), file.to_str().unwrap());
-    let said = fake.said(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
+    let said = fake.stdout_of(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
     assert_eq!((said, mode(&file)), (format!("Exported 3 secrets to {path}.\n"), 0o600));
     let sealed = age::Decryptor::new(fs::File::open(&file).unwrap()).unwrap();
     let (mut archive, key): (_, &dyn age::Identity) = (Vec::new(), &identity);
@@ -137,9 +137,9 @@ fn export_round_trips_through_age_tar_and_import() {
     tar.arg("-xC").arg(&folder);
     assert_eq!(run(tar, &archive), printed(""));
     let other = Fake::start();
-    other.said(&["import", "dir", folder.to_str().unwrap()], b"");
-    let kept = other.kept();
-    let imported = kept.secrets.iter().map(|(name, one)| (name.as_str(), &one.values[&1][..]));
+    other.stdout_of(&["import", "dir", folder.to_str().unwrap()], b"");
+    let state = other.state();
+    let imported = state.secrets.iter().map(|(name, one)| (name.as_str(), &one.values[&1][..]));
     assert!(imported.eq(values));
 }
 
@@ -150,7 +150,7 @@ fn failed_export_creates_and_overwrites_nothing() {
     let (new, old) = (scratch.path("new"), scratch.file("old", b"old"));
     for (recipient, file, names, text) in [
         (recipient.as_str(), &new, &["a", "b", "none"][..], "secret none not found"),
-        (&recipient, &new, &["a", "A"], "secret a is named twice"),
+        (&recipient, &new, &["a", "A"], "secret a is listed more than once"),
         (&recipient, &old, &[], "file exists"),
         ("AGE-SECRET-KEY-1X", &new, &[], "recipient 1 is not an age public key"),
     ] {

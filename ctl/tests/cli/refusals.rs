@@ -200,11 +200,11 @@ fn invalid_secret_values_are_rejected() {
     assert_refused(&[
         (
             &["secret", "create", "a"],
-            "secret file is required: name one, or '-' for standard input",
+            "secret file is required: pass a file name, or '-' for standard input",
         ),
         (
             &["secret", "rotate", "a"],
-            "secret file is required: name one, or '-' for standard input",
+            "secret file is required: pass a file name, or '-' for standard input",
         ),
         (
             &["secret", "create", "a", "nofile"],
@@ -230,11 +230,11 @@ fn invalid_config_values_get_docker_errors() {
     assert_refused(&[
         (
             &["config", "create", "a"],
-            "config file is required: name one, or '-' for standard input",
+            "config file is required: pass a file name, or '-' for standard input",
         ),
         (
             &["config", "rotate", "a"],
-            "config file is required: name one, or '-' for standard input",
+            "config file is required: pass a file name, or '-' for standard input",
         ),
         (
             &["config", "create", "a", "--generate"],
@@ -401,7 +401,7 @@ fn socket_permission_error_includes_hint() {
     }
     let run = run(command, b"");
     let text = format!(
-        "cannot reach cofferd at unix://{}: permission denied; run this as root, or join the group coffer and log in again\n",
+        "cannot reach cofferd at unix://{}: permission denied; run this as root, or join the 'coffer' group and log in again\n",
         socket.display()
     );
     assert_eq!(run, Run { code: Some(1), stdout: String::new(), stderr: text });

@@ -10,7 +10,7 @@ use crate::fake::Fake;
 use crate::support::coffer;
 use crate::verbs::{failed, printed};
 
-/// 2026-11-20T20:31:12Z
+/// The timestamp of the test events and audit records: 2026-11-20T20:31:12Z.
 const AT: i64 = 1_795_206_672_000_000_000;
 
 fn event(index: u64, kind: &str, action: &str) -> v1::Event {
@@ -23,8 +23,8 @@ fn event(index: u64, kind: &str, action: &str) -> v1::Event {
 fn with_events(events: &[v1::Event], end: bool) -> Fake {
     let fake = Fake::start();
     assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
-    fake.kept().events = events.to_vec();
-    fake.kept().events_end = end;
+    fake.state().events = events.to_vec();
+    fake.state().closes_event_stream = end;
     fake
 }
 
@@ -98,7 +98,7 @@ fn time_range_filters_events_and_warns_about_gaps() {
     let until = ["events", "--format", "{{.Index}}", "--until", second];
     assert_eq!(fake.run(&until, b""), printed("1\n2\n"));
 
-    fake.kept().forgotten_until = at(0);
+    fake.state().forgotten_until = at(0);
     assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
     let run = shown("2020-09-13T12:26:40Z", &["--until", third]);
     let said = "This manager has discarded events up to 2020-09-13T12:26:40Z. For older history, run: coffer audit --changes\n";
@@ -165,7 +165,7 @@ fn record(number: u64, outcome: u32) -> v1::AuditRecord {
 #[test]
 fn audit_tail_renders_table_or_template() {
     let fake = Fake::start();
-    fake.kept().records = vec![record(1, 0), record(2, 5)];
+    fake.state().records = vec![record(1, 0), record(2, 5)];
     let header = "TIME                             WHO                 UID          PID       CALL                      OUTCOME              OBJECTS\n";
     let row = |outcome| {
         format!(
@@ -180,7 +180,7 @@ fn audit_tail_renders_table_or_template() {
 }
 
 #[test]
-fn empty_response_fails_verification() {
+fn audit_verify_fails_on_empty_response() {
     let text = "cofferd returned no result, so nothing was verified\n";
     assert_eq!(Fake::start().run(&["audit", "verify", "--since", "line"], b""), failed("", text));
 }
@@ -193,18 +193,18 @@ fn status(values_left: u64, epochs_kept: &[u32]) -> v1::KeyStatus {
 fn rotate_keys_waits_for_completion() {
     let fake = Fake::start();
     let going = [status(1_234, &[1, 2]), status(1_234, &[1, 2]), status(0, &[1, 2])];
-    fake.kept().keys = going.into_iter().chain([status(0, &[2])]).collect();
+    fake.state().keys = going.into_iter().chain([status(0, &[2])]).collect();
     let text = "re-encrypting values with the new data key: 1234 left\n\
                 re-encrypting values with the new data key: 0 left\n\
                 All values are encrypted with the new data key; the old keys are destroyed.\n";
     assert_eq!(fake.run(&["swarm", "rotate-keys"], b""), printed(text));
-    assert_eq!(fake.kept().key_rotations, 1);
+    assert_eq!(fake.state().key_rotations, 1);
 }
 
 #[test]
 fn rotate_keys_can_continue_in_background() {
     let fake = Fake::start();
-    fake.kept().keys = [status(7, &[1, 2])].into();
+    fake.state().keys = [status(7, &[1, 2])].into();
     let going = "re-encrypting values with the new data key: 7 left\n";
     assert_eq!(fake.run(&["swarm", "rotate-keys", "--detach"], b""), printed(going));
     let mut command = coffer();

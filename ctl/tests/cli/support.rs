@@ -27,7 +27,7 @@ pub(crate) fn run(mut command: Command, input: &[u8]) -> Run {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("spawn the command");
     let mut stdin = child.stdin.take().expect("standard input is a pipe");
-    // A command that ignores its input may have exited already.
+    // Ignore write errors, since a command that does not read its input may have exited already.
     stdin.write_all(input).ok();
     drop(stdin);
     let output = child.wait_with_output().expect("wait for the command");
@@ -42,8 +42,9 @@ pub(crate) fn run_at(socket: &Path, args: &[&str], input: &[u8]) -> Run {
     run(command, input)
 }
 
-/// Copies an executable using a separate process. If this process opened the file, another test's
-/// child could inherit the descriptor, and a file that is open for writing cannot be executed.
+/// Copies an executable using a separate process. If this process opened the file for writing, a
+/// child spawned by another test could inherit the descriptor, and executing the file would then
+/// fail with `ETXTBSY`.
 pub(crate) fn install(from: &Path, to: &Path) {
     let status = Command::new("install").arg("-m").arg("755").arg(from).arg(to).status();
     assert!(status.expect("run install").success(), "cannot copy {}", from.display());

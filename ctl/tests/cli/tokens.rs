@@ -4,7 +4,7 @@ use crate::fake::{Fake, ROOT};
 use crate::verbs::{failed, printed};
 
 #[test]
-fn create_prints_join_command_or_bare_token() {
+fn token_create_prints_join_command_or_bare_token() {
     let fake = Fake::start();
     let create = |more: &[&str]| {
         let args = ["swarm", "join-token", "create", "--role"];

@@ -12,22 +12,22 @@ const CLASSES: [&str; 2] = ["secret", "config"];
 
 impl Fake {
     /// Runs a command, asserts that it succeeds, and returns its standard output.
-    pub(crate) fn said(&self, args: &[&str], input: &[u8]) -> String {
+    pub(crate) fn stdout_of(&self, args: &[&str], input: &[u8]) -> String {
         let run = self.run(args, input);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
         run.stdout
     }
 
-    /// Makes two tasks of the `web` service hold `version`.
+    /// Marks `version` as being used by two tasks of the `web` service.
     fn hold(&self, class: &str, name: &str, version: u32) {
-        let mut kept = self.kept();
-        let shelf = if class == "secret" { &mut kept.secrets } else { &mut kept.configs };
-        shelf.get_mut(name).expect("the object should exist").holders =
+        let mut state = self.state();
+        let objects = if class == "secret" { &mut state.secrets } else { &mut state.configs };
+        objects.get_mut(name).expect("the object should exist").holders =
             vec![(version, "web".to_owned(), 2)];
     }
 
     fn versions(&self, class: &str, name: &str) -> String {
-        self.said(&[class, "versions", "--format", "{{.Version}} {{.Labels}}", name], b"")
+        self.stdout_of(&[class, "versions", "--format", "{{.Version}} {{.Labels}}", name], b"")
     }
 }
 
@@ -35,29 +35,29 @@ impl Fake {
 fn config_inspect_includes_value() {
     let fake = Fake::start();
     let text = b"port = 80\n\xff";
-    fake.said(&["config", "create", "-l", "env=prod", "web", "-"], text);
-    let data = fake.said(&["config", "inspect", "-f", "{{.Spec.Data}}", "web"], b"");
+    fake.stdout_of(&["config", "create", "-l", "env=prod", "web", "-"], text);
+    let data = fake.stdout_of(&["config", "inspect", "-f", "{{.Spec.Data}}", "web"], b"");
     assert_eq!(data, "cG9ydCA9IDgwCv8=\n");
-    let pretty = fake.said(&["config", "inspect", "--pretty", "WEB"], b"");
+    let pretty = fake.stdout_of(&["config", "inspect", "--pretty", "WEB"], b"");
     assert!(pretty.starts_with("ID:\t\t\t0000000000000000000000000\nName:\t\t\tweb\n"), "{pretty}");
     assert!(
         pretty.ends_with("utc\nVersions:\n - 1 (current)\nData:\nport = 80\n\u{fffd}\n"),
         "{pretty}"
     );
-    let list = fake.said(&["config", "ls"], b"");
+    let list = fake.stdout_of(&["config", "ls"], b"");
     assert!(list.starts_with("ID                          NAME      CREATED"), "{list}");
     let missing = "Error response from daemon: config none not found\n";
     assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed("web\n", missing));
-    assert!(fake.kept().configs.is_empty());
+    assert!(fake.state().configs.is_empty());
 }
 
 #[test]
 fn maximum_size_config_round_trips() {
     let fake = Fake::start();
     let largest = vec![b'x'; 1_023_999];
-    fake.said(&["config", "create", "big", "-"], &largest);
-    assert!(fake.kept().configs["big"].values[&1] == largest);
-    let pretty = fake.said(&["config", "inspect", "--pretty", "big"], b"");
+    fake.stdout_of(&["config", "create", "big", "-"], &largest);
+    assert!(fake.state().configs["big"].values[&1] == largest);
+    let pretty = fake.stdout_of(&["config", "inspect", "--pretty", "big"], b"");
     assert!(pretty.len() > largest.len());
 }
 
@@ -85,27 +85,27 @@ fn from_dir_creates_one_object_per_regular_file() {
         let ids = "0000000000000000000000000\n0000000000000000000000001\n";
         assert_eq!(fake.run(&create, b""), printed(ids), "{class}");
     }
-    let kept = fake.kept();
-    for shelf in [&kept.secrets, &kept.configs] {
-        let names: Vec<_> = shelf.keys().map(String::as_str).collect();
+    let state = fake.state();
+    for objects in [&state.secrets, &state.configs] {
+        let names: Vec<_> = objects.keys().map(String::as_str).collect();
         assert_eq!(names, ["a-key", "b-key"]);
-        assert_eq!(shelf["a-key"].values[&1], b"first");
-        assert!(shelf.values().all(|stored| stored.version_limit == 3));
-        assert!(shelf.values().all(|stored| stored.spec.labels["x"] == "y"));
+        assert_eq!(objects["a-key"].values[&1], b"first");
+        assert!(objects.values().all(|stored| stored.version_limit == 3));
+        assert!(objects.values().all(|stored| stored.spec.labels["x"] == "y"));
     }
 }
 
 #[test]
 fn from_dir_is_atomic() {
     let fake = Fake::start();
-    fake.said(&["secret", "create", "b", "-"], b"v");
+    fake.stdout_of(&["secret", "create", "b", "-"], b"v");
     let scratch = Scratch::new();
     scratch.file("a", b"v");
     scratch.file("b", b"v");
     let folder = scratch.path("").display().to_string();
     let run = fake.run(&["secret", "create", "--from-dir", &folder], b"");
     assert_eq!(run, failed("", "Error response from daemon: secret b already exists\n"));
-    assert_eq!(fake.kept().secrets.len(), 1);
+    assert_eq!(fake.state().secrets.len(), 1);
 }
 
 /// Creates a directory with files of the given sizes.
@@ -126,13 +126,13 @@ fn from_dir_rejects_missing_or_empty_input() {
         .map(|(name, sizes)| folder_of(&scratch, name, sizes));
     for (folder, expected) in [
         (&none, format!("cannot read the directory {none}: no such file or directory\n")),
-        (&empty, format!("there is no regular file in {empty}\n")),
+        (&empty, format!("{empty} contains no regular files\n")),
         (&hole, format!("error reading from {hole}/1: data is empty\n")),
     ] {
         let run = fake.run(&["secret", "create", "--from-dir", folder], b"");
         assert_eq!(run, failed("", &expected), "{folder}");
     }
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
@@ -150,23 +150,23 @@ fn oversized_directory_error_includes_size() {
     let text = "the request is 4194439 bytes, but the limit is 4194304 (4 MiB); nothing was sent. Split the values across several commands\n";
     let run = fake.run(&["secret", "create", "--from-dir", &close], b"");
     assert_eq!(run, failed("", text));
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
 fn rotate_activates_new_version_immediately() {
     let fake = Fake::start();
     for class in CLASSES {
-        fake.said(&[class, "create", "a", "-"], b"one");
+        fake.stdout_of(&[class, "create", "a", "-"], b"one");
         assert_eq!(
-            fake.said(&[class, "rotate", "--label", "blue", "a", "-"], b"two"),
+            fake.stdout_of(&[class, "rotate", "--label", "blue", "a", "-"], b"two"),
             "a version 2\n"
         );
         assert_eq!(fake.versions(class, "a"), "2 blue,current\n1 previous\n");
     }
-    let kept = fake.kept();
+    let state = fake.state();
     assert_eq!(
-        (&kept.secrets["a"].values[&2], &kept.configs["a"].values[&2]),
+        (&state.secrets["a"].values[&2], &state.configs["a"].values[&2]),
         (&b"two".to_vec(), &b"two".to_vec())
     );
 }
@@ -175,7 +175,7 @@ fn rotate_activates_new_version_immediately() {
 fn unchanged_value_creates_no_version_by_default() {
     let fake = Fake::start();
     for class in CLASSES {
-        fake.said(&[class, "create", "a", "-"], b"one");
+        fake.stdout_of(&[class, "create", "a", "-"], b"one");
         for (flags, expected) in [
             (&[][..], "a already has this value: nothing was changed\n"),
             (&["--force"], "a version 2\n"),
@@ -183,7 +183,7 @@ fn unchanged_value_creates_no_version_by_default() {
             (&["--activate=false"], "a version 4\n"),
         ] {
             let rotate = [&[class, "rotate"], flags, &["a", "-"]].concat();
-            assert_eq!(fake.said(&rotate, b"one"), expected, "{flags:?}");
+            assert_eq!(fake.stdout_of(&rotate, b"one"), expected, "{flags:?}");
         }
     }
 }
@@ -198,11 +198,11 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 }
 
 #[test]
-fn config_edit_uses_private_file_and_rotates_changes() {
+fn config_edit_saves_private_file_as_new_version() {
     let fake = Fake::start();
-    fake.said(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
+    fake.stdout_of(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
     assert_eq!(edit(&fake, "sed -i s/80/8080/"), printed("web version 2\n"));
-    assert_eq!(fake.kept().configs["web"].values[&2], b"port = 8080\nhost = a\n");
+    assert_eq!(fake.state().configs["web"].values[&2], b"port = 8080\nhost = a\n");
     let looked = edit(&fake, "stat -c '%a %n'").stdout;
     let (found, rest) = looked.split_once('\n').unwrap();
     assert_eq!(rest, "web already has this value: nothing was changed\n");
@@ -211,13 +211,13 @@ fn config_edit_uses_private_file_and_rotates_changes() {
     let refused = "the editor 'false' failed (exit status: 1): nothing was changed; \
                    set EDITOR to use another one\n";
     assert_eq!(edit(&fake, "false"), failed("", refused));
-    assert_eq!(fake.kept().configs["web"].values.len(), 2);
+    assert_eq!(fake.state().configs["web"].values.len(), 2);
 }
 
 #[test]
 fn conflicting_config_edit_is_kept() {
     let fake = Fake::start();
-    fake.said(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
+    fake.stdout_of(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
     let other = format!(
         "printf other | '{}' -H 'unix://{}' config rotate web - && sed -i s/80/8080/",
         coffer().get_program().display(),
@@ -230,7 +230,7 @@ fn conflicting_config_edit_is_kept() {
     let path = Path::new(run.stderr.split_whitespace().last().unwrap());
     assert_eq!(fs::read(path).unwrap(), b"port = 8080\nhost = a\n");
     fs::remove_dir_all(path.parent().unwrap()).unwrap();
-    assert_eq!(fake.kept().configs["web"].values[&2], b"other");
+    assert_eq!(fake.state().configs["web"].values[&2], b"other");
 }
 
 #[test]
@@ -240,21 +240,21 @@ fn several_objects_are_rotated_in_one_request() {
     let file = scratch.file("f", b"from the file").display().to_string();
     for class in CLASSES {
         for name in ["a", "b"] {
-            fake.said(&[class, "create", name, "-"], b"one");
+            fake.stdout_of(&[class, "create", name, "-"], b"one");
         }
-        fake.said(&[class, "rotate", "b", "-"], b"two");
+        fake.stdout_of(&[class, "rotate", "b", "-"], b"two");
         let [a, b] = [format!("a={file}"), "b=-".to_owned()];
-        let said = fake.said(&[class, "rotate", &a, &b], b"from standard input");
+        let said = fake.stdout_of(&[class, "rotate", &a, &b], b"from standard input");
         assert_eq!(said, "a version 2\nb version 3\n");
         let missing = format!("Error response from daemon: {class} none not found\n");
         let run = fake.run(&[class, "rotate", &a, "none=-"], b"x");
         assert_eq!(run, failed("", &missing));
     }
-    let kept = fake.kept();
-    for shelf in [&kept.secrets, &kept.configs] {
-        assert_eq!(shelf["a"].values.len(), 2);
-        assert_eq!(shelf["a"].values[&2], b"from the file");
-        assert_eq!(shelf["b"].values[&3], b"from standard input");
+    let state = fake.state();
+    for objects in [&state.secrets, &state.configs] {
+        assert_eq!(objects["a"].values.len(), 2);
+        assert_eq!(objects["a"].values[&2], b"from the file");
+        assert_eq!(objects["b"].values[&3], b"from standard input");
     }
 }
 
@@ -262,13 +262,13 @@ fn several_objects_are_rotated_in_one_request() {
 fn generated_password_is_never_printed() {
     let fake = Fake::start();
     for name in ["a", "b"] {
-        let said = fake.said(&["secret", "create", name, "--generate"], b"");
+        let said = fake.stdout_of(&["secret", "create", name, "--generate"], b"");
         assert_eq!(said.trim_end().len(), 25, "expected only an ID: {said}");
     }
-    let said = fake.said(&["secret", "rotate", "a", "b", "--generate", "40"], b"");
+    let said = fake.stdout_of(&["secret", "rotate", "a", "b", "--generate", "40"], b"");
     assert_eq!(said, "a version 2\nb version 2\n");
-    let kept = fake.kept();
-    let made = ["a", "b"].map(|name| &kept.secrets[name].values);
+    let state = fake.state();
+    let made = ["a", "b"].map(|name| &state.secrets[name].values);
     let made: Vec<_> = made.into_iter().flat_map(|versions| versions.values()).collect();
     assert_eq!(made.iter().map(|password| password.len()).collect::<Vec<_>>(), [32, 40, 32, 40]);
     assert!(made.iter().all(|password| password.iter().all(u8::is_ascii_alphanumeric)));
@@ -286,8 +286,8 @@ fn generate_works_in_any_position_with_optional_length() {
         (&["--generate=40", "2026"], "2026", 40),
     ] {
         for (verb, version) in [("create", 1), ("rotate", 2)] {
-            fake.said(&[&["secret", verb], typed].concat(), b"");
-            let made = fake.kept().secrets[name].values[&version].len();
+            fake.stdout_of(&[&["secret", verb], typed].concat(), b"");
+            let made = fake.state().secrets[name].values[&version].len();
             assert_eq!(made, length, "{verb} {typed:?}");
         }
     }
@@ -298,22 +298,22 @@ fn trailing_newline_is_reported_or_trimmed() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let file = scratch.file("f", b"two\n").display().to_string();
-    let hint = "ends with a newline: use printf, or --trim-newline";
+    let hint = "ends with a newline; if that is unintended, use printf or pass --trim-newline";
     for class in CLASSES {
         let run = fake.run(&[class, "create", "a", "-"], b"one\n");
         assert_eq!((run.code, run.stderr), (Some(0), format!("the value {hint}\n")));
-        fake.said(&[class, "create", "--trim-newline", "b", "-"], b"one\n");
+        fake.stdout_of(&[class, "create", "--trim-newline", "b", "-"], b"one\n");
         let both = [format!("a={file}"), "b=-".to_owned()];
         let run = fake.run(&[class, "rotate", &both[0], &both[1]], b"two");
         assert_eq!((run.code, run.stderr), (Some(0), format!("the value of a {hint}\n")));
-        fake.said(&[class, "rotate", "--trim-newline", &both[0], &both[1]], b"three\n\n");
+        fake.stdout_of(&[class, "rotate", "--trim-newline", &both[0], &both[1]], b"three\n\n");
         let run = fake.run(&[class, "rotate", "--trim-newline", "a", "-"], b"\n");
         let text = "the value of a contains only a newline\n";
         assert_eq!(run, failed("", text));
     }
-    let kept = fake.kept();
-    for shelf in [&kept.secrets, &kept.configs] {
-        let values = |name: &str| shelf[name].values.values().cloned().collect::<Vec<_>>();
+    let state = fake.state();
+    for objects in [&state.secrets, &state.configs] {
+        let values = |name: &str| objects[name].values.values().cloned().collect::<Vec<_>>();
         assert_eq!(values("a"), [&b"one\n"[..], b"two\n", b"two"]);
         assert_eq!(values("b"), [&b"one"[..], b"two", b"three\n"]);
     }
@@ -335,27 +335,27 @@ fn oversized_rotation_is_not_sent() {
 #[test]
 fn stale_if_version_is_rejected() {
     let fake = Fake::start();
-    fake.said(&["secret", "create", "a", "-"], b"one");
+    fake.stdout_of(&["secret", "create", "a", "-"], b"one");
     let rotate = ["secret", "rotate", "--if-version", "11", "a", "-"];
-    assert_eq!(fake.said(&rotate, b"two"), "a version 2\n");
+    assert_eq!(fake.stdout_of(&rotate, b"two"), "a version 2\n");
     let stale = "Error response from daemon: update out of sequence\n";
     assert_eq!(fake.run(&rotate, b"three"), failed("", stale));
-    assert_eq!(fake.kept().secrets["a"].values.len(), 2);
+    assert_eq!(fake.state().secrets["a"].values.len(), 2);
 }
 
 #[test]
 fn pending_version_requires_activation() {
     let fake = Fake::start();
     for class in CLASSES {
-        fake.said(&[class, "create", "a", "-"], b"one");
-        fake.said(&[class, "rotate", "--activate=false", "a", "-"], b"two");
+        fake.stdout_of(&[class, "create", "a", "-"], b"one");
+        fake.stdout_of(&[class, "rotate", "--activate=false", "a", "-"], b"two");
         assert_eq!(fake.versions(class, "a"), "2 pending\n1 current\n");
-        assert_eq!(fake.said(&[class, "activate", "a"], b""), "a\n");
+        assert_eq!(fake.stdout_of(&[class, "activate", "a"], b""), "a\n");
         assert_eq!(fake.versions(class, "a"), "2 current\n1 previous\n");
-        assert_eq!(fake.said(&[class, "activate", "a@1"], b""), "a@1\n");
+        assert_eq!(fake.stdout_of(&[class, "activate", "a@1"], b""), "a@1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
-        assert_eq!(fake.said(&[class, "activate", "a@previous"], b""), "a@previous\n");
-        assert_eq!(fake.said(&[class, "rollback", "a"], b""), "a: v2 -> v1\n");
+        assert_eq!(fake.stdout_of(&[class, "activate", "a@previous"], b""), "a@previous\n");
+        assert_eq!(fake.stdout_of(&[class, "rollback", "a"], b""), "a: v2 -> v1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
         let text = format!("Error response from daemon: {class} a has no version pending\n");
         assert_eq!(fake.run(&[class, "activate", "a"], b""), failed("", &text));
@@ -365,14 +365,14 @@ fn pending_version_requires_activation() {
 #[test]
 fn versions_render_as_table_numbers_or_json() {
     let fake = Fake::start();
-    fake.said(&["secret", "create", "a", "-"], b"four");
-    fake.said(&["secret", "rotate", "a", "-"], b"seven..");
-    assert_eq!(fake.said(&["secret", "versions", "-q", "a"], b""), "2\n1\n");
-    let table = fake.said(&["secret", "versions", "a"], b"");
+    fake.stdout_of(&["secret", "create", "a", "-"], b"four");
+    fake.stdout_of(&["secret", "rotate", "a", "-"], b"seven..");
+    assert_eq!(fake.stdout_of(&["secret", "versions", "-q", "a"], b""), "2\n1\n");
+    let table = fake.stdout_of(&["secret", "versions", "a"], b"");
     assert!(table.starts_with("VERSION   LABELS     CREATED"), "{table}");
     assert!(table.contains("\n2         current    "), "{table}");
     assert!(table.ends_with("   4B                  0\n"), "{table}");
-    let json = fake.said(&["secret", "versions", "--format", "json", "a"], b"");
+    let json = fake.stdout_of(&["secret", "versions", "--format", "json", "a"], b"");
     assert_eq!(json.lines().count(), 2);
     assert!(
         json.contains("\"Labels\":\"current\",\"Size\":\"7B\",\"Tasks\":\"0\",\"Version\":\"2\""),
@@ -385,24 +385,24 @@ fn versions_render_as_table_numbers_or_json() {
 #[test]
 fn version_holders_are_shown() {
     let fake = Fake::start();
-    fake.said(&["secret", "create", "a", "-"], b"one");
+    fake.stdout_of(&["secret", "create", "a", "-"], b"one");
     fake.hold("secret", "a", 1);
     let versions = ["secret", "versions", "--format", "{{.HeldBy}}|{{.Tasks}}", "a"];
-    assert_eq!(fake.said(&versions, b""), "web|2\n");
-    let list = fake.said(&["secret", "ls", "--format", "{{.HeldBy}}"], b"");
+    assert_eq!(fake.stdout_of(&versions, b""), "web|2\n");
+    let list = fake.stdout_of(&["secret", "ls", "--format", "{{.HeldBy}}"], b"");
     assert_eq!(list, "1: web (2)\n");
-    let inspect = fake.said(&["secret", "inspect", "-f", "{{json .Versions}}", "a"], b"");
+    let inspect = fake.stdout_of(&["secret", "inspect", "-f", "{{json .Versions}}", "a"], b"");
     assert!(inspect.contains("\"HeldBy\":[{\"Service\":\"web\",\"Tasks\":2}]"), "{inspect}");
-    let pretty = fake.said(&["secret", "inspect", "--pretty", "a"], b"");
+    let pretty = fake.stdout_of(&["secret", "inspect", "--pretty", "a"], b"");
     assert!(pretty.ends_with("Versions:\n - 1 (current), held by web (2)\n"), "{pretty}");
 }
 
 #[test]
-fn destroy_requires_confirmation_and_force_when_held() {
+fn destroying_version_in_use_requires_force() {
     let fake = Fake::start();
     for class in CLASSES {
-        fake.said(&[class, "create", "a", "-"], b"one");
-        fake.said(&[class, "rotate", "a", "-"], b"two");
+        fake.stdout_of(&[class, "create", "a", "-"], b"one");
+        fake.stdout_of(&[class, "rotate", "a", "-"], b"two");
         let run = fake.run(&[class, "destroy", "--version", "1", "a"], b"y\n");
         assert_eq!(run.code, Some(1), "{run:?}");
         fake.hold(class, "a", 1);
@@ -410,8 +410,11 @@ fn destroy_requires_confirmation_and_force_when_held() {
             let run = fake.run(&[class, "destroy", sure, "--version", "1", "a"], b"");
             assert_eq!(run, failed("", "Error response from daemon: it is held\n"), "{sure}");
         }
-        assert_eq!(fake.said(&[class, "destroy", "--force", "--version", "1", "a"], b""), "a\n");
-        assert_eq!(fake.said(&[class, "versions", "-q", "a"], b""), "2\n");
+        assert_eq!(
+            fake.stdout_of(&[class, "destroy", "--force", "--version", "1", "a"], b""),
+            "a\n"
+        );
+        assert_eq!(fake.stdout_of(&[class, "versions", "-q", "a"], b""), "2\n");
         let missing = "Error response from daemon: no version 1\n";
         let run = fake.run(&[class, "destroy", "-f", "--version", "1", "a"], b"");
         assert_eq!(run, failed("", missing));
@@ -422,17 +425,17 @@ fn destroy_requires_confirmation_and_force_when_held() {
 fn update_changes_labels_and_version_limit() {
     let fake = Fake::start();
     for class in CLASSES {
-        fake.said(&[class, "create", "-l", "old=1", "-l", "env=dev", "a", "-"], b"one");
+        fake.stdout_of(&[class, "create", "-l", "old=1", "-l", "env=dev", "a", "-"], b"one");
         let labels = ["--label-rm", "old", "--label-add", "env=prod", "--label-add", "new"];
-        assert_eq!(fake.said(&[&[class, "update"], &labels[..], &["a"]].concat(), b""), "a\n");
-        let shown = fake.said(&[class, "inspect", "-f", "{{.Spec.Labels}}", "a"], b"");
+        assert_eq!(fake.stdout_of(&[&[class, "update"], &labels[..], &["a"]].concat(), b""), "a\n");
+        let shown = fake.stdout_of(&[class, "inspect", "-f", "{{.Spec.Labels}}", "a"], b"");
         assert_eq!(shown, "map[env:prod new:]\n");
-        assert_eq!(fake.said(&[class, "update", "--version-limit", "9", "a"], b""), "a\n");
+        assert_eq!(fake.stdout_of(&[class, "update", "--version-limit", "9", "a"], b""), "a\n");
         let missing = format!("key old doesn't exist in {class}'s labels\n");
         let run = fake.run(&[class, "update", "--label-rm", "old", "a"], b"");
         assert_eq!(run, failed("", &missing));
     }
-    let kept = fake.kept();
-    assert_eq!([kept.secrets["a"].version_limit, kept.configs["a"].version_limit], [9, 9]);
-    assert_eq!(kept.secrets["a"].spec.labels.len(), 2);
+    let state = fake.state();
+    assert_eq!([state.secrets["a"].version_limit, state.configs["a"].version_limit], [9, 9]);
+    assert_eq!(state.secrets["a"].spec.labels.len(), 2);
 }

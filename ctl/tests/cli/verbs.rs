@@ -40,10 +40,10 @@ fn create_stores_exact_bytes_from_stdin_or_file() {
     let file = scratch.file("value", &largest).display().to_string();
     let run = fake.run(&["secret", "create", "b", &file], b"");
     assert_eq!(run, printed("0000000000000000000000001\n"));
-    let kept = fake.kept();
-    assert_eq!(kept.secrets["a"].values[&1], value);
-    assert!(kept.secrets["b"].values[&1] == largest);
-    let labels = &kept.secrets["a"].spec.labels;
+    let state = fake.state();
+    assert_eq!(state.secrets["a"].values[&1], value);
+    assert!(state.secrets["b"].values[&1] == largest);
+    let labels = &state.secrets["a"].spec.labels;
     assert_eq!(
         labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>(),
         ["env=prod", "old="]
@@ -56,7 +56,7 @@ fn file_argument_is_never_treated_as_value() {
     let run = fake.run(&["secret", "create", "a", "the-value"], b"");
     let text = "error reading from the-value: open the-value: no such file or directory\n";
     assert_eq!(run, failed("", text));
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
@@ -139,13 +139,13 @@ fn inspect_prints_found_objects_despite_errors() {
 }
 
 #[test]
-fn rm_continues_after_error() {
+fn secret_rm_continues_after_error() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let missing = |name| format!("Error response from daemon: secret {name} not found\n");
     let run = fake.run(&["secret", "remove", "x", "a", "y"], b"");
     assert_eq!(run, failed("a\n", &[missing("x"), missing("y")].concat()));
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
@@ -167,8 +167,8 @@ fn service_create_sends_grants() {
     let create = ["service", "create", "-d", "--name", "web", "--secret", grant, "-e", "A=b"];
     let run = fake.run(&[&create[..], &["--", "sh", "-c", "true"]].concat(), b"");
     assert_eq!(run, printed("sssssssssssssssssssssssss\n"));
-    let kept = fake.kept();
-    let spec = kept.services["web"].spec.as_ref().unwrap();
+    let state = fake.state();
+    let spec = state.services["web"].spec.as_ref().unwrap();
     assert_eq!((spec.replicas, spec.env.join(" ")), (1, "A=b".to_owned()));
     assert_eq!(spec.command, ["sh", "-c", "true"]);
     let secret = spec.grants.first().unwrap();
@@ -178,11 +178,11 @@ fn service_create_sends_grants() {
 }
 
 #[test]
-fn env_secret_defaults_to_restart_on_rotation() {
+fn secret_in_environment_defaults_to_restart_on_rotation() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
     let said = |name: &str| {
-        let spec = fake.kept().services[name].spec.clone().unwrap();
+        let spec = fake.state().services[name].spec.clone().unwrap();
         let variable = spec.grants.first().map(|grant| grant.variable.clone());
         (variable.unwrap_or_default(), spec.follow.map_or(0, |follow| follow.how))
     };
@@ -214,7 +214,7 @@ fn env_flags_override_env_files() {
         fake.run(&[&create[..], &["--", "true"]].concat(), b"")
     };
     assert_eq!(create("web", &file).code, Some(0));
-    let env = fake.kept().services["web"].spec.as_ref().unwrap().env.clone();
+    let env = fake.state().services["web"].spec.as_ref().unwrap().env.clone();
     let home = format!("HOME={}", std::env::var("HOME").unwrap());
     assert_eq!(env, ["A=1", "B=\"two # \" ", &home, "C=4"]);
     for (text, expected) in [
@@ -241,8 +241,8 @@ fn version_suffix_is_sent_in_grant() {
     let grants = ["--secret", "db@3", "--secret", "source=DB@blue,target=pw"];
     let create = [&["service", "create", "-d", "--name", "web"][..], &grants, &["true"]].concat();
     assert_eq!(fake.run(&create, b"").code, Some(0));
-    let kept = fake.kept();
-    let grants = &kept.services["web"].spec.as_ref().unwrap().grants;
+    let state = fake.state();
+    let grants = &state.services["web"].spec.as_ref().unwrap().grants;
     let sent = |grant: &coffer_proto::spec::Grant| {
         [&grant.name, &grant.target, &grant.version].map(String::clone)
     };
@@ -259,7 +259,7 @@ fn service_secret_requires_exact_name() {
         let run = fake.run(&["service", "create", "--name", "web", "--secret", name, "true"], b"");
         assert_eq!(run, failed("", &format!("secret not found: {name}\n")));
     }
-    assert!(fake.kept().services.is_empty());
+    assert!(fake.state().services.is_empty());
 }
 
 #[test]
@@ -335,7 +335,7 @@ fn secret_rm_finishes_with_closed_stdout() {
     drop(reader);
     let output = command.stdout(writer).stderr(Stdio::piped()).output().unwrap();
     assert_eq!((output.status.code(), output.stderr.as_slice()), (Some(0), &b""[..]));
-    assert!(fake.kept().secrets.is_empty());
+    assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn service_can_be_updated_scaled_and_rolled_back() {
     let create = ["service", "create", "-d", "--name", "web", "-e", "A=1", "-e", "B=2"];
     let more = ["--constraint", "node.role==manager", "--update-delay", "1m", "--", "true"];
     fake.run(&[&create[..], &more].concat(), b"");
-    let spec = || fake.kept().services["web"].spec.clone().unwrap();
+    let spec = || fake.state().services["web"].spec.clone().unwrap();
     let update = ["service", "update", "-d", "--env-rm", "A", "--env-add", "B=3", "--force"];
     let more = ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
     let command = ["--update-max-failure-ratio", "0.25", "web", "--", "sleep", "1"];

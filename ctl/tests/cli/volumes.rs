@@ -17,7 +17,7 @@ fn volume_can_be_created_updated_listed_and_removed() {
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let next = format!("shop\nTo use it: docker service create --mount {mount} IMAGE\n");
     assert_eq!(run, printed(&next));
-    let spec = || fake.kept().services["shop"].spec.clone().unwrap();
+    let spec = || fake.state().services["shop"].spec.clone().unwrap();
     let made = spec();
     assert!(made.is_global && made.labels.contains_key("coffer.volume"), "{made:?}");
     assert_eq!((made.command.join(" ").as_str(), made.constraints.len()), ("sleep infinity", 1));
@@ -45,7 +45,7 @@ fn volume_rm_finishes_with_closed_stdout() {
     drop(reader);
     let output = command.stdout(writer).stderr(Stdio::piped()).output().unwrap();
     assert_eq!((output.status.code(), output.stderr.as_slice()), (Some(0), &b""[..]));
-    assert!(fake.kept().services.is_empty());
+    assert!(fake.state().services.is_empty());
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn volume_commands_exclude_ordinary_services() {
     let refused = failed("", "web is a service, not a volume: use 'coffer service'\n");
     assert_eq!(fake.run(&["volume", "rm", "web"], b""), refused);
     assert_eq!(fake.run(&["volume", "ls", "-q"], b""), printed(""));
-    assert!(fake.kept().services.contains_key("web"));
+    assert!(fake.state().services.contains_key("web"));
 }
 
 #[test]

@@ -10,18 +10,18 @@ const FOR_MANAGERS: &str = "waiting for the managers to elect a leader";
 const STALE_ADVICE: &str = "; use --stale to read this manager's local copy";
 
 /// Runs a command in a terminal and returns whether it prints `text` before exiting.
-fn says_at_a_terminal(fake: &Fake, args: &str, text: &str) -> bool {
+fn prints_on_terminal(fake: &Fake, args: &str, text: &str) -> bool {
     let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
     let line = format!("'{coffer}' -H 'unix://{}' {args}", socket.display());
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().expect("spawn script");
     let said = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
-    let is_said = said.map_while(Result::ok).any(|line| line.trim_end() == text);
+    let was_printed = said.map_while(Result::ok).any(|line| line.trim_end() == text);
     // Closing the terminal also stops the command.
     child.kill().expect("kill the child");
     child.wait().expect("wait for the child");
-    is_said
+    was_printed
 }
 
 #[test]
@@ -32,17 +32,17 @@ fn slow_response_prints_notice_on_terminal() {
         return;
     }
     let fake = Fake::start();
-    fake.kept().is_silent = true;
+    fake.state().node_list_hangs = true;
     // Before `swarm init`, the fake daemon reports that there is no leader.
-    assert!(says_at_a_terminal(&fake, "node ls", &format!("{FOR_MANAGERS}{STALE_ADVICE}")));
+    assert!(prints_on_terminal(&fake, "node ls", &format!("{FOR_MANAGERS}{STALE_ADVICE}")));
     assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
-    assert!(says_at_a_terminal(&fake, "node ls", "waiting for the daemon to respond"));
+    assert!(prints_on_terminal(&fake, "node ls", "waiting for the daemon to respond"));
 }
 
 #[test]
 fn missing_leader_notice_suggests_stale_when_useful() {
     let fake = Fake::start();
-    fake.kept().is_silent = true;
+    fake.state().node_list_hangs = true;
     for (flags, advice) in [(&[][..], STALE_ADVICE), (&["--stale"], "")] {
         let mut command = coffer();
         command.arg("-H").arg(format!("unix://{}", fake.socket().display()));

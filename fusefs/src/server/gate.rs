@@ -16,7 +16,7 @@ use crate::notifications::InvalidationQueue;
 use crate::server::retries::{OpenRetries, RetryState};
 use crate::tree::{ChangeCount, FsError, Listing, LookupResult, OpenTarget, Tree};
 
-/// The sender of a request.
+/// The thread that made a request, with its user and group.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
     tid: u32,
@@ -65,8 +65,8 @@ impl Gate {
         name: &[u8],
     ) -> Result<LookupResult, FsError> {
         let now = Instant::now();
-        let is_sent_back = self.retries.lock().is_retrying(caller.tid, now);
-        if !is_sent_back {
+        let is_retry = self.retries.lock().is_retrying(caller.tid, now);
+        if !is_retry {
             return self.tree().lookup(parent, name);
         }
         // Look up and pin under one lock, or the version could disappear in between.
@@ -89,7 +89,8 @@ impl Gate {
         found
     }
 
-    /// Checks the caller's access, pins the version and records the open. Fails closed.
+    /// Checks the caller's access, pins the file's version and records the open. If any step fails,
+    /// the open is denied.
     pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), FsError> {
         let step = self.retries.lock().forget(caller.tid);
         let is_held = held(step) == Some(ino);
@@ -135,11 +136,12 @@ impl Gate {
         }
     }
 
-    /// Checks an open of `..events`, and returns the number of changes so far.
+    /// Checks that the caller may open `..events`, and returns the subtree's change count. Returns
+    /// `None` if `ino` is a different node.
     pub(crate) fn watch(&self, caller: Caller, ino: Ino) -> Option<Result<ChangeCount, FsError>> {
-        let (news, admitted) = self.tree().change_count(ino)?;
+        let (change_state, admitted) = self.tree().change_count(ino)?;
         let is_inside = outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted;
-        Some(if is_inside { Ok(news) } else { Err(FsError::AccessDenied) })
+        Some(if is_inside { Ok(change_state) } else { Err(FsError::AccessDenied) })
     }
 
     /// Releases the nodes pinned for threads that never retried.
@@ -161,7 +163,7 @@ impl Gate {
         }
     }
 
-    /// Reports the poll handles of all waiters to the owner.
+    /// Passes the poll handles of all waiting processes to the [`OpenObserver`].
     pub(crate) fn waiting(&self, waiters: &[u64]) -> bool {
         self.opens.waiting(waiters)
     }
@@ -174,7 +176,7 @@ impl Gate {
     /// Lists a directory, if the caller is allowed to open its files.
     pub(crate) fn listing(&self, caller: Caller, ino: Ino) -> Result<Arc<Listing>, FsError> {
         let (listing, admitted) = self.tree().listing(ino)?;
-        // The root always lists as empty, so it needs no access check.
+        // The root's listing is always empty, so it needs no access check.
         if ino == ROOT || outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted {
             Ok(listing)
         } else {
@@ -194,7 +196,7 @@ fn outcome(admitted: Option<&AccessScope>, caller: Caller) -> OpenOutcome {
     match admitted {
         None => OpenOutcome::NotYetAdmitted,
         Some(inside) if inside.covers(caller.tid) => OpenOutcome::Admitted,
-        Some(_) => OpenOutcome::Stranger,
+        Some(_) => OpenOutcome::Outsider,
     }
 }
 
@@ -238,7 +240,7 @@ mod tests {
             mode: 0o400,
             object: "s1".to_owned(),
             version,
-            blend: 0,
+            inputs_hash: 0,
             modified_ns: 0,
             content: Arc::new(Guarded::filled(1, |room| room.fill(7)).unwrap()),
         }]

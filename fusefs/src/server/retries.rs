@@ -25,7 +25,8 @@ pub(crate) enum RetryState {
     Pinned(Ino),
 }
 
-/// The threads that are between their first and second open, by thread ID.
+/// The threads whose first open failed with `ESTALE` and that have not retried it yet, keyed by
+/// thread ID.
 #[derive(Default)]
 pub(crate) struct OpenRetries {
     threads: BTreeMap<u32, (RetryState, Instant)>,

@@ -16,7 +16,7 @@ const FAIR_SHARE: usize = 4;
 
 struct Watch {
     subtree: SubtreeId,
-    /// The subtree's change count when this descriptor last read it.
+    /// The subtree's change count at the time of this descriptor's last read.
     seen: u64,
     text: Arc<str>,
     /// The kernel's poll handle, once the descriptor has been polled.

@@ -235,7 +235,7 @@ impl Tree {
             name: file.name.clone(),
             object: file.object.clone(),
             version: file.version,
-            blend: file.blend,
+            inputs_hash: file.inputs_hash,
         };
         let ino = self.claim_leaf(id, &identity);
         let before = self.leaves.remove(&ino);
@@ -264,7 +264,9 @@ impl Tree {
         ino
     }
 
-    /// Retires every leaf that is no longer in any of the subtree's directories.
+    /// Handles the files that are no longer in any of the subtree's directories. If the subtree
+    /// still has a file's secret, the file stays readable through open descriptors. Otherwise it is
+    /// revoked.
     fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
@@ -290,7 +292,8 @@ impl Tree {
         }
     }
 
-    /// Returns the change number, ID and size of each open leaf superseded before the last change.
+    /// Lists the open files that were superseded before the latest change. Each item has the change
+    /// count at which the file was superseded, its node ID and its size.
     fn old_leaves(&self, id: SubtreeId) -> impl Iterator<Item = (u64, Ino, u64)> {
         let subtree = self.subtrees.get(&id);
         let changes = subtree.map_or(0, |subtree| subtree.changes);
@@ -359,7 +362,7 @@ impl Tree {
             identity.name.as_str().as_bytes(),
             identity.object.as_bytes(),
             &identity.version.to_le_bytes(),
-            &identity.blend.to_le_bytes(),
+            &identity.inputs_hash.to_le_bytes(),
         ];
         self.claim(domain, &parts, |ino| {
             self.leaves.get(&ino).is_some_and(|leaf| {
@@ -439,7 +442,8 @@ fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Entry
 
 /// Hashes the names, secret IDs and versions of a set of files.
 fn digest(ids: &NodeIds, files: &Files) -> u64 {
-    let numbers = |file: &File| [file.version.to_le_bytes(), file.blend.to_le_bytes()].concat();
+    let numbers =
+        |file: &File| [file.version.to_le_bytes(), file.inputs_hash.to_le_bytes()].concat();
     let versions: Vec<_> = files.values().map(numbers).collect();
     let parts: Vec<&[u8]> = files
         .values()

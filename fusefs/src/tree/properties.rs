@@ -43,7 +43,8 @@ fn value(object: u8, version: u8) -> [u8; 2] {
     [object, version]
 }
 
-/// Includes nested files, and one file whose name collides with a directory.
+/// The file names to test with. They include nested files, and one name that collides with a
+/// directory.
 const NAMES: [&str; 5] = ["one", "two", "sub/one", "sub/deep/one", "sub/deep"];
 
 fn file((name, object, version): (u8, u8, u8)) -> File {
@@ -55,7 +56,7 @@ fn file((name, object, version): (u8, u8, u8)) -> File {
         mode: 0o400,
         object: format!("s{object}"),
         version: u64::from(version),
-        blend: 0,
+        inputs_hash: 0,
         modified_ns: 0,
         content: Arc::new(Guarded::filled(2, |room| room.copy_from_slice(&bytes)).unwrap()),
     }

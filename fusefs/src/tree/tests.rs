@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-// Otherwise, a derive on any type that holds a file could print or compare a secret.
+// `File` must not implement these traits, or deriving them on a type that holds a file could print
+// or compare a secret.
 static_assertions::assert_not_impl_any!(File: std::fmt::Debug, PartialEq);
 
 fn id(number: u8) -> SubtreeId {
@@ -27,7 +28,7 @@ fn file(name: &str, object: &str, version: u64, bytes: &[u8]) -> File {
         mode: 0o100_440,
         object: object.to_owned(),
         version,
-        blend: 0,
+        inputs_hash: 0,
         modified_ns: i64::try_from(version).unwrap(),
         content: content(bytes),
     }
@@ -90,7 +91,7 @@ fn failed_lookups_return_specific_errors() {
 }
 
 #[test]
-fn root_lists_nothing_and_requires_exact_subtree_names() {
+fn root_appears_empty_and_requires_exact_subtree_names() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
@@ -130,13 +131,13 @@ fn directory_cannot_be_opened_as_a_file() {
 }
 
 #[test]
-fn different_contents_for_same_version_get_new_node() {
+fn same_version_with_different_contents_gets_a_new_node() {
     let mut tree = tree();
-    let blend = |blend, bytes| File { blend, ..file("app", "s1", 1, bytes) };
-    tree.publish(id(1), vec![blend(5, b"old")]).unwrap();
+    let rendered = |inputs_hash, bytes| File { inputs_hash, ..file("app", "s1", 1, bytes) };
+    tree.publish(id(1), vec![rendered(5, b"old")]).unwrap();
     let top = top(&tree, id(1));
     let before = at(&tree, top, "app").unwrap();
-    tree.replace(id(1), vec![blend(6, b"new")]).unwrap();
+    tree.replace(id(1), vec![rendered(6, b"new")]).unwrap();
     let after = at(&tree, top, "app").unwrap();
     assert_ne!(before, after);
     assert_eq!(bytes(&tree, after), Ok(b"new".to_vec()));

@@ -88,7 +88,7 @@ fn only_admitted_and_nested_namespaces_can_open_files() {
 
     let outcomes: Vec<OpenOutcome> =
         published.recorder.records().iter().map(|record| record.outcome).collect();
-    let (yes, no) = (OpenOutcome::Admitted, OpenOutcome::Stranger);
+    let (yes, no) = (OpenOutcome::Admitted, OpenOutcome::Outsider);
     assert_eq!(outcomes, [yes, yes, yes, no, no, no]);
 }
 
@@ -283,7 +283,7 @@ fn forged_file_handle_is_rejected() {
         return assert_eq!(outcome, "stale", "{fault}");
     }
     assert_eq!(outcome, "refused", "{fault}");
-    assert_eq!(published.recorder.records().pop().unwrap().outcome, OpenOutcome::Stranger);
+    assert_eq!(published.recorder.records().pop().unwrap().outcome, OpenOutcome::Outsider);
 }
 
 #[test]
@@ -349,8 +349,8 @@ fn file_system_detects_an_external_abort() {
     }
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     assert!(!published.system.is_closed());
-    let valve = published.system.abort_handle().unwrap();
-    rustix::io::write(valve, b"1").unwrap();
+    let abort_file = published.system.abort_handle().unwrap();
+    rustix::io::write(abort_file, b"1").unwrap();
     wait_until("the file system has stopped", || published.system.is_closed());
 }
 
@@ -369,8 +369,8 @@ fn passed_descriptor_is_readable_until_revoked() {
         command.stdin(opened.try_clone().unwrap()).output().unwrap().stdout
     };
     let opened = fs::File::open(published.path("token")).unwrap();
-    // An admitted process can share what it reads, so it may also share its descriptor. The audit
-    // record names the process that opened the file.
+    // A process with access could pass on the contents anyway, so it may also pass on its
+    // descriptor. The audit record names the process that opened the file.
     assert_eq!(cat(&opened), b"sesame");
     let opened = fs::File::open(published.path("token")).unwrap();
     published.system.revoke(published.id, "object of token", 1);
@@ -387,7 +387,8 @@ fn flood(published: &MountedSubtree, is_over: &AtomicBool) {
     }
 }
 
-/// Other tasks should see no more latency than on any busy machine.
+/// While one task floods the file system with requests, other tasks should see no more latency than
+/// they would on any busy machine.
 // Case D21.
 #[test]
 fn request_flood_does_not_starve_other_tasks() {

@@ -95,7 +95,7 @@ fn file(name: &str, version: u64, bytes: &[u8]) -> File {
         mode: 0o440,
         object: format!("object of {name}"),
         version,
-        blend: 0,
+        inputs_hash: 0,
         modified_ns: 1_700_000_000_123_456_789,
         content: Arc::new(content),
     }

@@ -66,7 +66,7 @@ fn events_file_is_readable_but_not_listed() {
     assert_eq!(published.read("a"), Ok(b"x".to_vec()));
 }
 
-/// Application file watchers look for the rename over `..data`.
+/// Applications that watch their files detect a rotation by the rename that replaces `..data`.
 // Case D36.
 #[test]
 fn inotify_sees_ram_file_rotation_as_a_rename() {

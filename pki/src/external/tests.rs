@@ -62,7 +62,7 @@ fn mismatched_certificate_is_rejected() {
         (issue(&LeafPlan { node: "another", ..of(Role::Manager) }), CaResponseError::Subject),
         (issue(&LeafPlan { cluster: "another", ..of(Role::Manager) }), CaResponseError::Subject),
         (root.leaf(&of(Role::Manager), &new_key().public_key()), CaResponseError::Key),
-        // Nodes check for the name `swarm-ca` when they request a certificate.
+        // The name `swarm-ca` is required, because nodes verify it when they request a certificate.
         (
             forge(|params| {
                 params.subject_alt_names.retain(

@@ -373,7 +373,7 @@ fn certificate_must_be_signed_by_a_trusted_root() {
     let impostor = Root { pem: root.pem.clone(), key: new_key() };
     let forged = impostor.sign(&params, &public);
     assert_eq!(verify_chain(&[&forged], &root.pem, NOW), Err(IdentityError::Signature));
-    // If two roots share a name, the one that signed is found.
+    // If two roots have the same name, verification finds the one that signed the certificate.
     let twin = fixture::to_pem(&twin_of(&root, &impostor));
     let twins = [twin.as_str(), &root.pem].concat();
     assert!(verify_chain(&[&leaf], &twins, NOW).is_ok(), "signed by the second root");
@@ -417,7 +417,7 @@ fn claim_reports_a_foreign_cluster_id() {
 fn roots_must_be_ca_certificates() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Worker), &new_key().public_key());
-    let refused = Err(IdentityError::Root(CertificateError::NoAuthority));
+    let refused = Err(IdentityError::Root(CertificateError::NotCa));
     let changes: [(&str, Change); 4] = [
         ("a leaf", |_| {}),
         ("no key usage", |params| {
@@ -516,7 +516,7 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
         );
     }
     let anchor = [fixture::to_pem(&leaf), old.pem.clone()].concat();
-    let no_authority = IdentityError::Root(CertificateError::NoAuthority);
+    let no_authority = IdentityError::Root(CertificateError::NotCa);
     assert_eq!(
         refused(&[&leaf, &link], &anchor),
         no_authority,

@@ -53,7 +53,7 @@ fn summary_holds_the_identifying_fields() {
     let facts = CertificateSummary::of(&to_pem(&odd));
     assert_eq!((facts.subject, facts.certificate), (Subject::Unread, Digest::of(&odd)));
     for text in
-        ["", "nothing that reads", "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"]
+        ["", "not a certificate", "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"]
     {
         let facts = CertificateSummary::of(text);
         assert_eq!(

@@ -11,7 +11,7 @@ use crate::pem::{decode_url, encode_url};
 /// The maximum number of keys in a set. Issuers typically have two or three.
 pub const KEYS_MAX: usize = 100;
 const KEY_ID_BYTES_MAX: usize = 255;
-/// 2,048 to 8,192 bits.
+/// The accepted lengths of an RSA modulus, which correspond to 2,048 to 8,192 bits.
 const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,16 +40,16 @@ enum Key {
     P256 { x: [u8; 32], y: [u8; 32] },
 }
 
-/// An error from parsing a JWKS.
+/// The reason that a JWKS was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeySetError {
-    #[error("expected the keys as a JWKS: JSON that begins with {{\"keys\":[")]
+    #[error("invalid key set: expected a JWKS, which is JSON that begins with {{\"keys\":[")]
     Malformed,
     #[error("the key set has more than {KEYS_MAX} keys")]
     TooMany,
     #[error("the key set contains a private key: provide only public keys")]
     Private,
-    #[error("none of the keys is for RS256 (2048 bits or more) or ES256")]
+    #[error("the key set contains no RS256 (2048 bits or more) or ES256 keys")]
     Empty,
 }
 
@@ -68,7 +68,6 @@ impl KeySet {
         if usable.is_empty() { Err(KeySetError::Empty) } else { Ok(Self(usable)) }
     }
 
-    /// Returns the number of keys.
     pub fn count(&self) -> usize {
         self.0.len()
     }

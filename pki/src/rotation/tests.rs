@@ -55,8 +55,12 @@ fn each_phase_has_expected_signer_trust_and_ack() {
         (RotationMode::Compromised, None, None),
     ] {
         let rotation = rotation(manner, Reissuing);
-        assert_eq!((rotation.voucher(OLD), rotation.voucher(NEW)), (old, new), "{manner:?}");
-        assert_eq!(rotation.voucher(Generation(3)), None);
+        assert_eq!(
+            (rotation.cross_signer(OLD), rotation.cross_signer(NEW)),
+            (old, new),
+            "{manner:?}"
+        );
+        assert_eq!(rotation.cross_signer(Generation(3)), None);
     }
 }
 
@@ -220,7 +224,8 @@ fn compromised_root_is_denied_within_a_minute() {
     world.begin(RotationMode::Compromised);
     let started = world.now_secs;
     while world.rotation.is_some() {
-        // Only the first node syncs. The others are silent, but still counted.
+        // Only the first node syncs. The others do not respond, but are still within their grace
+        // period.
         world.sync(0);
         world.drive();
         world.now_secs += 1;
@@ -228,7 +233,7 @@ fn compromised_root_is_denied_within_a_minute() {
     }
     assert_eq!((world.steady, world.denied.contains(&OLD)), (NEW, true));
     assert_eq!(world.nodes[0].leaf, NEW);
-    assert_eq!(world.nodes[0].voucher, None, "the old key must not cross-sign");
+    assert_eq!(world.nodes[0].cross_signer, None, "the old key must not cross-sign");
 }
 
 /// The persistent state of a simulated node.
@@ -237,7 +242,7 @@ struct Node {
     trust: BTreeSet<Generation>,
     leaf: Generation,
     /// The issuer of the cross certificate in the node's chain.
-    voucher: Option<Generation>,
+    cross_signer: Option<Generation>,
     seen_secs: u64,
     asked_secs: Option<u64>,
     ack: Option<Ack>,
@@ -248,9 +253,10 @@ struct Node {
 struct World {
     nodes: Vec<Node>,
     rotation: Option<Rotation>,
-    /// The signer between rotations, and the root that cross-signed it in the last rotation.
+    /// The root that signs while no rotation is in progress. The next field is the root that
+    /// cross-signed it in the last rotation.
     steady: Generation,
-    voucher: Option<Generation>,
+    cross_signer: Option<Generation>,
     last_used: Generation,
     last_id: u64,
     denied: BTreeSet<Generation>,
@@ -260,12 +266,12 @@ struct World {
 impl World {
     fn new(count: usize) -> Self {
         let (trust, leaf) = (BTreeSet::from([OLD]), OLD);
-        let (voucher, asked_secs, ack) = (None, None, None);
-        let node = Node { trust, leaf, voucher, seen_secs: NOW, asked_secs, ack };
+        let (cross_signer, asked_secs, ack) = (None, None, None);
+        let node = Node { trust, leaf, cross_signer, seen_secs: NOW, asked_secs, ack };
         let (denied, rotation) = (BTreeSet::new(), None);
         let nodes = vec![node; count];
         let (steady, last_used, last_id, now_secs) = (OLD, OLD, 0, NOW);
-        Self { nodes, rotation, steady, voucher, last_used, last_id, denied, now_secs }
+        Self { nodes, rotation, steady, cross_signer, last_used, last_id, denied, now_secs }
     }
 
     fn begin(&mut self, manner: RotationMode) {
@@ -293,7 +299,8 @@ impl World {
         let trusts = |generation| {
             rotation.map_or(generation == steady, |rotation| rotation.trusts(generation))
         };
-        let voucher = rotation.map_or(self.voucher, |rotation| rotation.voucher(signer));
+        let cross_signer =
+            rotation.map_or(self.cross_signer, |rotation| rotation.cross_signer(signer));
         let all = (1..=self.last_used.0).map(Generation);
         let node = &mut self.nodes[n];
         node.trust = all.filter(|one| trusts(*one)).collect();
@@ -301,7 +308,7 @@ impl World {
         node.ack = node.ack.max(rotation.and_then(|rotation| rotation.turn()));
         let is_believed = trusts(node.leaf) && !self.denied.contains(&node.leaf);
         if node.asked_secs.take().is_some() || !is_believed {
-            (node.leaf, node.voucher) = (signer, voucher);
+            (node.leaf, node.cross_signer) = (signer, cross_signer);
         }
     }
 
@@ -330,7 +337,7 @@ impl World {
             }
             RotationAction::Wait => {}
             RotationAction::Finish(Finish { signer, dropped, is_denied }) => {
-                self.voucher = rotation.voucher(signer).filter(|_| !is_denied);
+                self.cross_signer = rotation.cross_signer(signer).filter(|_| !is_denied);
                 self.steady = signer;
                 if is_denied {
                     self.denied.insert(dropped);
@@ -345,7 +352,8 @@ impl World {
         let is_there = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
         let there: Vec<_> = self.nodes.iter().filter(is_there).collect();
         let believes = |by: &Node, of: &Node| {
-            let vouched = of.voucher.is_some_and(|voucher| by.trust.contains(&voucher));
+            let vouched =
+                of.cross_signer.is_some_and(|cross_signer| by.trust.contains(&cross_signer));
             (by.trust.contains(&of.leaf) || vouched) && !self.denied.contains(&of.leaf)
         };
         there.iter().all(|by| there.iter().all(|of| believes(by, of)))

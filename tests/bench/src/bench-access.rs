@@ -31,7 +31,7 @@ const IDENTITIES: u32 = 1_000;
 const BINDINGS_EACH: u32 = 10;
 const FIRST_UID: u32 = 20_000;
 const CLIENTS: usize = 64;
-/// The name prefix covered by the first identity's last binding.
+/// The name prefix on which the first identity's last binding grants access.
 const OWN: &str = "team0-9";
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -67,22 +67,23 @@ async fn main() -> Result<()> {
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
         let mut cells = [[0.0; 2]; 2];
-        // Alternate which side goes first.
+        // Alternate which of the two systems is measured first.
         for side in [pair % 2, 1 - pair % 2] {
             cells[side] =
                 cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
         }
         pairs.push(cells);
     }
-    let mut table = Table::new(&["what", "before us", "now us", "ratio median", "target"]);
+    let mut table =
+        Table::new(&["measurement", "baseline (us)", "current (us)", "median ratio", "target"]);
     for (at, what) in ["CPU per create", "CPU per read"].into_iter().enumerate() {
         let [before, now] = [0, 1].map(|side| median(pairs.iter().map(|cells| cells[side][at])));
         let ratio = median(pairs.iter().map(|[before, now]| now[at] / before[at]));
         table.row(vec![json!(what), json!(before), json!(now), json!(ratio), json!("1.05")]);
     }
     for (what, took, target) in [
-        ("a decision", decision_us()?, "2 us"),
-        ("a list of 100, p50", list_us(&cofferd, &dir).await?, "2000 us"),
+        ("one access decision", decision_us()?, "2 us"),
+        ("list 100 secrets, p50", list_us(&cofferd, &dir).await?, "2000 us"),
     ] {
         table.row(vec![json!(what), json!(null), json!(took), json!(null), json!(target)]);
     }
@@ -121,7 +122,8 @@ fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
     })
 }
 
-/// Maps each identity to a local user on the manager, with permissions only from its own bindings.
+/// Creates the identities and their bindings, and maps each identity to a local user. Revokes the
+/// local group's default roles, so that a user has only the permissions of its own bindings.
 async fn bind_all(daemon: &Daemon) -> Result<()> {
     let mut access = AccessClient::new(daemon.connect().await?);
     for role in ["developer", "operator"] {
@@ -151,8 +153,8 @@ async fn bind(
     Ok(())
 }
 
-/// Times an access decision, starting from the login. It cycles through the identities, and matches
-/// each one's last binding.
+/// Times one access decision, including the lookup of the caller's identity. The calls cycle
+/// through all identities, and each asks for a name that only its last binding covers.
 fn decision_us() -> Result<f64> {
     let (mut policy, node) = (Policy::empty(), NodeId::from_entropy([1; 17]));
     for number in 0..IDENTITIES {

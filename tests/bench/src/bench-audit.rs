@@ -66,7 +66,7 @@ async fn main() -> Result<()> {
             Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
         }
     };
-    let mut table = Table::new(&["what", "seconds", "lines", "target"]);
+    let mut table = Table::new(&["measurement", "time (s)", "output lines", "target (s)"]);
     let begun = Instant::now();
     daemon.start_again()?;
     let empty = succeeds("secret create --generate 16 one", begun).await?;

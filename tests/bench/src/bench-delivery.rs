@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bench::daemon::{self, Daemon, sibling};
 use bench::figures::{Latencies, Table};
-use bench::reader::{self, CHANGING, Observation, SIZES, now_ns};
+use bench::reader::{self, Observation, ROTATED_SECRET, SIZES, now_ns};
 use bench::wire::Wire;
 use bench::{Failure, delivery_workers};
 use clap::Parser;
@@ -63,7 +63,7 @@ fn main() -> Result<(), Failure> {
 }
 
 async fn measure(args: &Args) -> Result<Table, Failure> {
-    let mut table = Table::new(&["what", "best", "p50", "p99", "worst", "unit"]);
+    let mut table = Table::new(&["measurement", "best", "p50", "p99", "worst", "unit"]);
     mounts(&mut table)?;
     let bench = Bench::new(args)?;
     bench.opens(&mut table).await?;
@@ -106,7 +106,7 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
             mode: 0o444,
             object: "secret".to_owned(),
             version: 1,
-            blend: 0,
+            inputs_hash: 0,
             modified_ns: 0,
             content: Arc::clone(&content),
         };
@@ -219,14 +219,23 @@ impl<'a> Bench<'a> {
         let daemon = Daemon::init(&self.cofferd, &self.args.dir).await?;
         let secrets = SIZES.map(|(name, size)| (name, vec![0xa5; size]));
         let out = self.serve(&daemon.connect().await?, "opens", &secrets).await?;
-        wait("the comparison", || written(&out).contains("done")).await?;
+        wait("the tmpfs comparison", || written(&out).contains("done")).await?;
         for line in written(&out).lines().filter(|line| *line != "done") {
             let figures: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
-            let [size, threads, ours, theirs] = figures[..] else { return Err("figures".into()) };
-            let what =
-                format!("open, read and close {size} B, {threads} threads, relative to tmpfs");
-            let (ratio, us) = (json!(ours / theirs), json!(ours / 1e3));
-            table.row(vec![json!(what), ratio, us, json!(null), json!(null), json!("x, us")]);
+            let [size, threads, ours, theirs] = figures[..] else {
+                return Err("cannot parse the reader's output".into());
+            };
+            let what = format!("open, read and close {size} B, {threads} threads");
+            for (figure, unit) in [(ours / 1e3, "us"), (ours / theirs, "x tmpfs")] {
+                table.row(vec![
+                    json!(what),
+                    json!(figure),
+                    json!(null),
+                    json!(null),
+                    json!(null),
+                    json!(unit),
+                ]);
+            }
         }
         Ok(())
     }
@@ -234,10 +243,13 @@ impl<'a> Bench<'a> {
     /// Measures how long a reader stalls when its daemon is killed.
     async fn takeover(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::init_supervised(&self.cofferd, &self.args.dir).await?;
-        let out =
-            self.serve(&daemon.connect().await?, "gaps", &[(CHANGING, b"0".to_vec())]).await?;
-        wait("the reader", || fs::read_dir(&out).is_ok_and(|mut files| files.next().is_some()))
+        let out = self
+            .serve(&daemon.connect().await?, "gaps", &[(ROTATED_SECRET, b"0".to_vec())])
             .await?;
+        wait("the reader to start", || {
+            fs::read_dir(&out).is_ok_and(|mut files| files.next().is_some())
+        })
+        .await?;
         let mut latencies = Latencies::default();
         for _ in 0..self.args.kills {
             sleep(Duration::from_millis(1_500)).await;
@@ -261,8 +273,8 @@ impl<'a> Bench<'a> {
     async fn rotation(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
-        let out = self.serve(&wire, "follow", &[(CHANGING, b"0".to_vec())]).await?;
-        wait("all tasks", || written(&out).lines().count() == managers.len()).await?;
+        let out = self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
+        wait("all tasks to start", || written(&out).lines().count() == managers.len()).await?;
         let (acknowledged, sent) = self.rotate(&wire).await?;
         let expected = managers.len() * (sent.len() + 1);
         wait("all tasks to see the new value", || written(&out).lines().count() >= expected)
@@ -305,7 +317,7 @@ impl<'a> Bench<'a> {
             });
             sleep(Duration::from_millis(3)).await;
         }
-        self.serve(&wire, "follow", &[(CHANGING, b"0".to_vec())]).await?;
+        self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
         for _ in 0..self.args.agents {
             tokio::time::timeout(Duration::from_secs(60), seen.recv()).await?;
         }
@@ -330,7 +342,7 @@ impl<'a> Bench<'a> {
         for number in 1..=self.args.rotations {
             let (start, at) = (Instant::now(), now_ns());
             let version = NewVersion {
-                reference: CHANGING.to_owned(),
+                reference: ROTATED_SECRET.to_owned(),
                 value: number.to_string().into_bytes(),
                 ..NewVersion::default()
             };
@@ -338,8 +350,8 @@ impl<'a> Bench<'a> {
             client.rotate(request).await?;
             latencies.push(start.elapsed());
             sent.push((number, at));
-            // Pause so that rotations do not overlap. With many workers, each takes a sizable
-            // fraction of a second.
+            // Pause so that rotations do not overlap. With many workers, one rotation can take
+            // several hundred milliseconds.
             sleep(Duration::from_millis(if self.args.agents > 0 { 700 } else { 100 })).await;
         }
         Ok((latencies, sent))

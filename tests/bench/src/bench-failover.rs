@@ -74,10 +74,10 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         if let Some(etcd) = &mut etcd {
             theirs.push(change(args, etcd, round).await?);
         }
-        eprint!("\r{} of {}", round + 1, args.rounds);
+        eprint!("\rround {} of {}", round + 1, args.rounds);
     }
     eprintln!();
-    let mut table = Table::new(&["server", "changes", "best ms", "median ms", "worst ms"]);
+    let mut table = Table::new(&["system", "failovers", "best (ms)", "median (ms)", "worst (ms)"]);
     row(&mut table, "coffer", &ours);
     if etcd.is_some() {
         row(&mut table, "etcd TLS", &theirs);

@@ -60,9 +60,9 @@ fn main() -> Result<(), Failure> {
 
 /// The results of one measurement in each round.
 #[derive(Default)]
-struct Cell(Vec<f64>);
+struct Measurement(Vec<f64>);
 
-impl Cell {
+impl Measurement {
     fn best(&self) -> f64 {
         self.0.iter().copied().fold(0.0, f64::max)
     }
@@ -85,24 +85,30 @@ impl Cell {
 
 async fn measure(args: &Args) -> Result<Table, Failure> {
     let secs = Duration::from_secs_f64(args.secs);
-    let headings = ["what", "a second, best", "a second, median", "ratio, best", "ratio, median"];
+    let headings = [
+        "measurement",
+        "best (ops/s)",
+        "median (ops/s)",
+        "best vs. baseline",
+        "median vs. baseline",
+    ];
     let mut table = Table::new(&headings);
 
-    let [mut ours, mut opened, mut bare] = [const { Cell(Vec::new()) }; 3];
+    let [mut ours, mut opened, mut bare] = [const { Measurement(Vec::new()) }; 3];
     for _ in 0..args.rounds {
         let signed = tokio::task::spawn_blocking(move || signing::measure(secs)).await??;
         ours.0.push(signed.certificates);
         opened.0.push(signed.opened);
         bare.0.push(signed.bare);
     }
-    table.row(ours.row("request to certificate, one thread", Some(&bare)));
-    table.row(opened.row("request to certificate, opening the root key each time", Some(&bare)));
-    table.row(bare.row("one verification and one signature", None));
+    table.row(ours.row("sign a CSR, one thread", Some(&bare)));
+    table.row(opened.row("sign a CSR, parsing the root key each time", Some(&bare)));
+    table.row(bare.row("baseline: one verification and one signature", None));
 
     let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
     let managers = Daemon::cluster(&program, &args.dir, args.servers).await?;
     let joined = nodes::join(&managers, args.nodes).await?;
-    let mut issued = Cell::default();
+    let mut issued = Measurement::default();
     let mut used = Vec::new();
     for _ in 0..args.rounds {
         let meter = machine::Meter::start(&managers.iter().map(Daemon::pid).collect::<Vec<_>>());
@@ -111,10 +117,10 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         let servers: Duration = meter.used().servers.iter().sum();
         used.push(servers.as_secs_f64() * 1e6 / (renewed as f64).max(1.0));
     }
-    let what = format!("certificates, {} managers, {} nodes", args.servers, args.nodes);
+    let what = format!("certificate renewals, {} managers, {} nodes", args.servers, args.nodes);
     table.row(issued.row(&what, None));
     table.row(vec![
-        json!("total manager CPU per certificate, us"),
+        json!("total manager CPU per certificate (us)"),
         json!(null),
         json!(median(used)),
         json!(null),
@@ -123,16 +129,16 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     let mut join = joined.joins;
     let [middle, slowest] = join.percentiles([0.5, 1.0]);
     table.row(vec![
-        json!("join, ms: median, slowest"),
+        json!("join latency (ms): median, maximum"),
         json!(middle / 1e3),
         json!(slowest / 1e3),
         json!(null),
         json!(null),
     ]);
 
-    let [mut ours, mut bare] = [Cell::default(), Cell::default()];
+    let [mut ours, mut bare] = [Measurement::default(), Measurement::default()];
     let client: &Client = &joined.nodes[0].client;
-    let bare_server = handshakes::Bare::start(&args.dir)?;
+    let bare_server = handshakes::PlainTlsServer::start(&args.dir)?;
     for _ in 0..args.rounds {
         let shaken = |client, addr| handshakes::count(client, addr, args.nodes, secs);
         ours.0.push(shaken(client, managers[0].addr()).await? / secs.as_secs_f64());
@@ -140,6 +146,6 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         bare.0.push(other / secs.as_secs_f64());
     }
     table.row(ours.row("mutual TLS handshakes", Some(&bare)));
-    table.row(bare.row("mutual TLS handshakes, plain rustls", None));
+    table.row(bare.row("baseline: mutual TLS handshakes with plain rustls", None));
     Ok(table)
 }

@@ -18,15 +18,15 @@ use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission}
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-/// The size of the baseline's file. Writes wrap around at the end.
-const BARE_BYTES: u64 = 64 << 20;
+/// The size of the file used for the baseline. Writes wrap around at the end.
+const BASELINE_BYTES: u64 = 64 << 20;
 /// Each baseline write starts on a new block, as each log batch does.
 const BLOCK: u64 = 4096;
 /// The number of entries to retain. Older ones are purged, so that segments are recycled as in the
 /// daemon.
 const KEPT: u64 = 65_536;
 
-/// Measures the log in isolation.
+/// Measures the write-ahead log in isolation.
 #[derive(Parser)]
 struct Args {
     /// Duration of each measurement, in seconds
@@ -38,7 +38,7 @@ struct Args {
     /// Size of each record, in bytes
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// Caller counts to measure
+    /// Numbers of concurrent callers to test
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64, 256])]
     callers: Vec<usize>,
     /// Number of threads shared by the callers
@@ -52,18 +52,18 @@ struct Args {
 }
 
 /// The result of one measurement in one round.
-struct Cell {
+struct Measurement {
     per_second: f64,
     latencies: [f64; 2],
-    neighbours: f64,
+    other_cpu: f64,
 }
 
-impl Cell {
+impl Measurement {
     fn of(mut latencies: Latencies, took: Duration, meter: &Meter) -> Self {
         Self {
             per_second: latencies.count() as f64 / took.as_secs_f64(),
             latencies: latencies.percentiles([0.5, 0.99]),
-            neighbours: meter.used().neighbours,
+            other_cpu: meter.used().other_cpu,
         }
     }
 }
@@ -85,43 +85,43 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn measure(args: &Args, runtime: &Runtime, home: &Path) -> Result<Table, Box<dyn Error>> {
     let bare_file = zeroed(&home.join("bare"))?;
     let mut bare = Vec::new();
-    let mut cells: Vec<Vec<Cell>> = args.callers.iter().map(|_| Vec::new()).collect();
+    let mut cells: Vec<Vec<Measurement>> = args.callers.iter().map(|_| Vec::new()).collect();
     let secs = Duration::from_secs_f64(args.secs);
     for _ in 0..args.rounds {
         for (callers, cells) in args.callers.iter().zip(&mut cells) {
-            bare.push(bare_loop(&bare_file, args.size, secs)?);
-            cells.push(log_cell(runtime, home, *callers, args.size, secs)?);
+            bare.push(measure_baseline(&bare_file, args.size, secs)?);
+            cells.push(measure_log(runtime, home, *callers, args.size, secs)?);
         }
     }
     let headings = [
-        "what",
+        "measurement",
         "callers",
-        "ops/s best",
-        "ops/s median",
-        "p50 us",
-        "p99 us",
-        "x bare best",
-        "x bare median",
-        "neighbours %",
+        "best (ops/s)",
+        "median (ops/s)",
+        "p50 (us)",
+        "p99 (us)",
+        "best vs. baseline",
+        "median vs. baseline",
+        "other CPU (%)",
     ];
     let mut table = Table::new(&headings);
     let base = (best(&bare).per_second, median(bare.iter().map(|cell| cell.per_second)));
-    add(&mut table, "bare write+flush", 1, &bare, base);
+    add(&mut table, "baseline: write and flush", 1, &bare, base);
     for (callers, cells) in args.callers.iter().zip(&cells) {
-        add(&mut table, "log", *callers, cells, base);
+        add(&mut table, "log append", *callers, cells, base);
     }
     Ok(table)
 }
 
-fn best(cells: &[Cell]) -> &Cell {
-    let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
+fn best(cells: &[Measurement]) -> &Measurement {
+    let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
     cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
-fn add(table: &mut Table, what: &str, callers: usize, cells: &[Cell], base: (f64, f64)) {
+fn add(table: &mut Table, what: &str, callers: usize, cells: &[Measurement], base: (f64, f64)) {
     let best = best(cells);
     let middle = median(cells.iter().map(|cell| cell.per_second));
-    let neighbours = median(cells.iter().map(|cell| cell.neighbours)) * 100.0;
+    let other_cpu = median(cells.iter().map(|cell| cell.other_cpu)) * 100.0;
     let [p50, p99] = best.latencies;
     table.row(vec![
         json!(what),
@@ -132,7 +132,7 @@ fn add(table: &mut Table, what: &str, callers: usize, cells: &[Cell], base: (f64
         json!(p99),
         json!(best.per_second / base.0),
         json!(middle / base.1),
-        json!(neighbours),
+        json!(other_cpu),
     ]);
 }
 
@@ -140,14 +140,14 @@ fn add(table: &mut Table, what: &str, callers: usize, cells: &[Cell], base: (f64
 fn zeroed(path: &Path) -> std::io::Result<File> {
     let file = File::create_new(path)?;
     let zeros = vec![0; 1 << 20];
-    for offset in (0..BARE_BYTES).step_by(zeros.len()) {
+    for offset in (0..BASELINE_BYTES).step_by(zeros.len()) {
         file.write_all_at(&zeros, offset)?;
     }
     file.sync_all()?;
     Ok(file)
 }
 
-fn bare_loop(file: &File, size: usize, secs: Duration) -> std::io::Result<Cell> {
+fn measure_baseline(file: &File, size: usize, secs: Duration) -> std::io::Result<Measurement> {
     let record = vec![0xa5; size];
     let step = u64::try_from(size).unwrap_or(BLOCK).next_multiple_of(BLOCK);
     let mut latencies = Latencies::default();
@@ -159,9 +159,9 @@ fn bare_loop(file: &File, size: usize, secs: Duration) -> std::io::Result<Cell> 
         file.write_all_at(&record, offset)?;
         file.sync_data()?;
         latencies.push(asked.elapsed());
-        offset = (offset + step) % (BARE_BYTES - step);
+        offset = (offset + step) % (BASELINE_BYTES - step);
     }
-    Ok(Cell::of(latencies, start.elapsed(), &meter))
+    Ok(Measurement::of(latencies, start.elapsed(), &meter))
 }
 
 /// The log writer and the next index, locked together so that entries are submitted in order.
@@ -170,13 +170,13 @@ struct Tail {
     next: u64,
 }
 
-fn log_cell(
+fn measure_log(
     runtime: &Runtime,
     home: &Path,
     callers: usize,
     size: usize,
     secs: Duration,
-) -> Result<Cell, Box<dyn Error>> {
+) -> Result<Measurement, Box<dyn Error>> {
     let path = home.join("log");
     std::fs::create_dir(&path)?;
     let disk_key = DiskKey::filled(entropy::fill)?;
@@ -194,7 +194,7 @@ fn log_cell(
     runtime.block_on(all(&tail, callers, size, secs.div_f64(4.0)));
     let (meter, start) = (Meter::start(&[]), Instant::now());
     let latencies = runtime.block_on(all(&tail, callers, size, secs));
-    let cell = Cell::of(latencies, start.elapsed(), &meter);
+    let cell = Measurement::of(latencies, start.elapsed(), &meter);
     drop(tail);
     std::fs::remove_dir_all(&path)?;
     Ok(cell)

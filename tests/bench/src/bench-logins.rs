@@ -70,8 +70,14 @@ async fn main() -> Result<()> {
     }
     let jwts: Arc<[String]> = trust(&managers[0], args.pipelines).await?.into();
     let pids: Vec<_> = managers.iter().map(Daemon::pid).collect();
-    let mut table =
-        Table::new(&["logins/s", "p50 us", "p99 us", "managers' CPU us", "neighbours", "target"]);
+    let mut table = Table::new(&[
+        "logins/s",
+        "p50 (us)",
+        "p99 (us)",
+        "manager CPU per login (us)",
+        "other CPU (%)",
+        "target",
+    ]);
     for _ in 0..args.rounds {
         let job = |n: usize| Job {
             addr: managers[n % 3].api_addr(),
@@ -85,7 +91,7 @@ async fn main() -> Result<()> {
             cell.latencies[0],
             cell.latencies[1],
             cell.server_us,
-            cell.neighbours,
+            cell.other_cpu * 100.0,
         ];
         table.row(
             figures.into_iter().map(|figure| json!(figure)).chain([json!("1000/s")]).collect(),

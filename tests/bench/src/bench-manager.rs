@@ -10,7 +10,7 @@ use bench::creates::{Creator, Reader};
 use bench::daemon::{Daemon, Scratch, sibling};
 use bench::etcd::{self, Etcd, Getter, Putter};
 use bench::figures::{Table, median};
-use bench::load::{Cell, connections, load};
+use bench::load::{Measurement, connections, load};
 use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ struct Args {
     /// Operation to measure
     #[arg(long, value_enum, default_value_t = Workload::Create)]
     what: Workload,
-    /// Client counts to measure
+    /// Numbers of concurrent clients to test
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
     /// Number of secrets per request; etcd is skipped if this is more than 1
@@ -69,10 +69,10 @@ struct Args {
 }
 
 /// The results of all rounds for one client count.
-struct Cells {
+struct Measurements {
     clients: usize,
-    coffer: Vec<Cell>,
-    etcd: Vec<Cell>,
+    coffer: Vec<Measurement>,
+    etcd: Vec<Measurement>,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -91,8 +91,8 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     let with_etcd = args.batch == 1 && !args.alone;
     let program =
         with_etcd.then(|| etcd::program(args.etcd.as_deref(), unpacked.path())).transpose()?;
-    let of = |clients: &usize| Cells { clients: *clients, coffer: vec![], etcd: vec![] };
-    let mut cells: Vec<Cells> = args.clients.iter().map(of).collect();
+    let of = |clients: &usize| Measurements { clients: *clients, coffer: vec![], etcd: vec![] };
+    let mut cells: Vec<Measurements> = args.clients.iter().map(of).collect();
     for round in 0..args.rounds {
         let managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
         Reader::new(managers[0].connect().await?, READ).make(args.size).await?;
@@ -101,7 +101,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
             None => None,
         };
         for cells in &mut cells {
-            // Alternate which side goes first.
+            // Alternate which of the two systems is measured first.
             if round % 2 == 0 {
                 cells.coffer.push(ours(args, &managers, etcd.as_ref(), cells.clients).await?);
             }
@@ -129,7 +129,7 @@ async fn ours(
     managers: &[Daemon],
     idle: Option<&Etcd>,
     clients: usize,
-) -> Result<Cell, Box<dyn Error>> {
+) -> Result<Measurement, Box<dyn Error>> {
     let asked = usize::from(args.what == Workload::ReadFollower && managers.len() > 1);
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
@@ -156,7 +156,7 @@ async fn theirs(
     etcd: &Etcd,
     idle: &[Daemon],
     clients: usize,
-) -> Result<Cell, Box<dyn Error>> {
+) -> Result<Measurement, Box<dyn Error>> {
     let to_follower = args.what == Workload::ReadFollower && idle.len() > 1;
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
@@ -180,23 +180,23 @@ async fn theirs(
     })
 }
 
-fn table(args: &Args, cells: &[Cells]) -> Table {
+fn table(args: &Args, cells: &[Measurements]) -> Table {
     let headings = [
-        "server",
+        "system",
         "clients",
-        "batch",
-        "values/s best",
-        "values/s median",
-        "p50 ms",
-        "p99 ms",
-        "server us/value",
-        "ratio best",
-        "ratio median",
-        "neighbours %",
+        "batch size",
+        "best (values/s)",
+        "median (values/s)",
+        "p50 (ms)",
+        "p99 (ms)",
+        "server CPU per value (us)",
+        "best vs. etcd",
+        "median vs. etcd",
+        "other CPU (%)",
     ];
     let mut table = Table::new(&headings);
     for cells in cells {
-        let Cells { clients, coffer, etcd } = cells;
+        let Measurements { clients, coffer, etcd } = cells;
         let ratios = (!etcd.is_empty()).then(|| ratios(coffer, etcd));
         table.row(row("coffer", *clients, args.batch, coffer, ratios));
         if !etcd.is_empty() {
@@ -207,13 +207,13 @@ fn table(args: &Args, cells: &[Cells]) -> Table {
 }
 
 /// Returns the ratio of the best results, and the median of the per-round ratios.
-fn ratios(coffer: &[Cell], etcd: &[Cell]) -> [f64; 2] {
+fn ratios(coffer: &[Measurement], etcd: &[Measurement]) -> [f64; 2] {
     let rounds = coffer.iter().zip(etcd).map(|(ours, theirs)| ours.per_second / theirs.per_second);
     [best(coffer).per_second / best(etcd).per_second, median(rounds)]
 }
 
-fn best(cells: &[Cell]) -> &Cell {
-    let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
+fn best(cells: &[Measurement]) -> &Measurement {
+    let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
     cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
@@ -221,13 +221,13 @@ fn row(
     server: &str,
     clients: usize,
     batch: usize,
-    cells: &[Cell],
+    cells: &[Measurement],
     ratios: Option<[f64; 2]>,
 ) -> Vec<Value> {
     let each = batch as f64;
     let best = best(cells);
     let middle = median(cells.iter().map(|cell| cell.per_second));
-    let neighbours = median(cells.iter().map(|cell| cell.neighbours)) * 100.0;
+    let other_cpu = median(cells.iter().map(|cell| cell.other_cpu)) * 100.0;
     let [p50, p99] = best.latencies;
     vec![
         json!(server),
@@ -240,6 +240,6 @@ fn row(
         json!(best.server_us / each),
         json!(ratios.map(|[best, _]| best)),
         json!(ratios.map(|[_, median]| median)),
-        json!(neighbours),
+        json!(other_cpu),
     ]
 }

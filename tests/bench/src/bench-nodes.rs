@@ -75,7 +75,7 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
     let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
-    let (wishes, wished) = watch::channel(WorkerControl::default());
+    let (control, changed) = watch::channel(WorkerControl::default());
     let renewed = Arc::new(AtomicU64::new(0));
     for (_, manager) in (0..args.nodes).zip(managers.iter().cycle()) {
         let (addr, token, roots) = (manager.addr(), token.clone(), roots.clone());
@@ -83,10 +83,10 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
             addr,
             token,
             roots,
-            wished.clone(),
+            changed.clone(),
             Arc::clone(&renewed),
         ));
-        // Stagger the joins, so that they do not all fail in the first second.
+        // Stagger the joins, because many would fail if all workers connected at once.
         sleep(Duration::from_millis(2)).await;
     }
     let mut nodes = NodesClient::new(managers[0].connect().await?);
@@ -99,13 +99,19 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
         sleep(Duration::from_millis(200)).await;
     }
     let secs = Duration::from_secs_f64(args.secs);
-    let mut table =
-        Table::new(&["while", "seconds", "creations/s", "p50 ms", "p99 ms", "ratio p99"]);
+    let mut table = Table::new(&[
+        "background activity",
+        "duration (s)",
+        "creates/s",
+        "p50 (ms)",
+        "p99 (ms)",
+        "p99 vs. idle",
+    ]);
     let mut quiet_p99 = None;
     let quiet = async { Ok(()) };
-    cell(&mut table, &mut quiet_p99, args, &managers, "nothing else", secs, quiet).await?;
+    cell(&mut table, &mut quiet_p99, args, &managers, "idle", secs, quiet).await?;
     let renewing = async {
-        wishes.send_modify(|wish| wish.renewals += 1);
+        control.send_modify(|wanted| wanted.renewals += 1);
         while renewed.load(Ordering::Relaxed) < args.nodes as u64 {
             sleep(Duration::from_millis(10)).await;
         }
@@ -116,7 +122,7 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
         &mut quiet_p99,
         args,
         &managers,
-        "all nodes renew at once",
+        "all nodes renewing certificates",
         Duration::ZERO,
         renewing,
     )
@@ -129,20 +135,13 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
         }
         Ok(())
     };
-    cell(
-        &mut table,
-        &mut quiet_p99,
-        args,
-        &managers,
-        "the root is rotated",
-        Duration::ZERO,
-        rotating,
-    )
-    .await?;
+    cell(&mut table, &mut quiet_p99, args, &managers, "root CA rotation", Duration::ZERO, rotating)
+        .await?;
     Ok(table)
 }
 
-/// Creates secrets while `event` runs, and for at least `least`.
+/// Creates secrets until `event` has finished and at least `least` has passed, and adds the results
+/// to the table.
 async fn cell(
     table: &mut Table,
     quiet_p99: &mut Option<f64>,

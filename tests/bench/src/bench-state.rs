@@ -41,7 +41,7 @@ struct Args {
     /// Number of snapshots to wait for while one client creates secrets
     #[arg(long, default_value_t = 2)]
     snapshots: usize,
-    /// Timeout for those snapshots, in seconds
+    /// Maximum time to wait for the snapshots, in seconds
     #[arg(long, default_value_t = 40.0)]
     patience: f64,
     /// Path to cofferd, if it is not in the same directory as this program
@@ -65,7 +65,7 @@ impl Report {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
-    let mut report = Report(Table::new(&["what", "figure", "unit"]));
+    let mut report = Report(Table::new(&["measurement", "value", "unit"]));
     let meter = Meter::start(&[]);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(measure(&args, &mut report))?;
@@ -74,7 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let applied = applying::measure(args.secrets, args.size)?;
     let ns = |time: Duration| json!(time.as_nanos());
     report.add("State::apply of a create", ns(applied.alone), "ns");
-    report.add("State::apply, publishing a view every 16", ns(applied.published), "ns");
+    report.add("State::apply, publishing a view every 16 entries", ns(applied.published), "ns");
     report.add("longest snapshot pause", ns(applied.pause), "ns");
     report.add("client CPU time", json!(own.as_secs_f64()), "s");
     report.0.print(args.json);
@@ -88,11 +88,11 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
     memory(report, &manager, "idle");
     let meter = Meter::start(&[manager.pid()]);
     fill(args, &manager, report).await?;
-    report.add("CPU used by other processes", json!(meter.used().neighbours * 100.0), "%");
+    report.add("CPU used by other processes", json!(meter.used().other_cpu * 100.0), "%");
     report.add("daemon CPU time", json!(meter.used().servers[0].as_secs_f64()), "s");
-    memory(report, &manager, "just filled");
+    memory(report, &manager, "right after loading");
     tokio::time::sleep(SETTLE).await;
-    memory(report, &manager, "filled");
+    memory(report, &manager, "idle after loading");
     pages(&manager, report).await?;
     for (signal, what) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
         let ended = Instant::now();
@@ -102,15 +102,15 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
         assert!(first, "the secrets should survive a restart");
         let name = format!("shutdown after {what}");
         report.add(&name, json!((started - ended).as_secs_f64() * 1e3), "ms");
-        let name = format!("start to first page after {what}");
+        let name = format!("startup to first list response after {what}");
         report.add(&name, json!(started.elapsed().as_secs_f64() * 1e3), "ms");
-        memory(report, &manager, "restarted");
+        memory(report, &manager, "after restart");
     }
     pauses(args, &manager, report).await
 }
 
 fn memory(report: &mut Report, manager: &Daemon, when: &str) {
-    for (name, what) in [("VmRSS", "resident"), ("VmHWM", "peak resident")] {
+    for (name, what) in [("VmRSS", "resident memory"), ("VmHWM", "peak resident memory")] {
         let bytes = manager.memory(name) as f64 / MIB;
         report.add(&format!("{what}, {when}"), json!(bytes), "MiB");
     }
@@ -135,8 +135,8 @@ async fn fill(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), 
         filled.await??;
     }
     let secrets = (requests * args.batch) as f64;
-    report.add("secrets", json!(secrets), "");
-    report.add("made", json!(secrets / start.elapsed().as_secs_f64()), "1/s");
+    report.add("secrets created", json!(secrets), "");
+    report.add("creation rate", json!(secrets / start.elapsed().as_secs_f64()), "secrets/s");
     Ok(())
 }
 
@@ -155,8 +155,8 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
         latencies.push(asked.elapsed());
     }
     let [p50, p99] = latencies.percentiles([0.5, 0.99]);
-    report.add("first page of 100, p50", json!(p50), "us");
-    report.add("first page of 100, p99", json!(p99), "us");
+    report.add("list first 100 secrets, p50", json!(p50), "us");
+    report.add("list first 100 secrets, p99", json!(p99), "us");
     Ok(())
 }
 
@@ -188,12 +188,12 @@ async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<()
         seen += usize::from(newest != last);
         last = newest;
     }
-    report.add("snapshots while creating 16 KiB", json!(seen), "");
+    report.add("snapshots taken while creating 16 KiB secrets", json!(seen), "");
     for (latencies, what) in [(&mut apart, "between"), (&mut during, "during")] {
-        report.add(&format!("creations {what} snapshots"), json!(latencies.count()), "");
+        report.add(&format!("creates {what} snapshots"), json!(latencies.count()), "");
         let [p50, p99, longest] = latencies.percentiles([0.5, 0.99, 1.0]);
-        for (figure, name) in [(p50, "p50"), (p99, "p99"), (longest, "longest")] {
-            report.add(&format!("creation {what} snapshots, {name}"), json!(figure), "us");
+        for (figure, name) in [(p50, "p50"), (p99, "p99"), (longest, "max")] {
+            report.add(&format!("create latency {what} snapshots, {name}"), json!(figure), "us");
         }
     }
     Ok(())

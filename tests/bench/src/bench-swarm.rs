@@ -10,14 +10,14 @@ use std::time::Duration;
 use bench::creates::Creator;
 use bench::daemon::{Daemon, Scratch, sibling};
 use bench::figures::{Table, median};
-use bench::load::{Cell, connections, load};
+use bench::load::{Measurement, connections, load};
 use bench::swarm::{self, Swarm};
 use bench::{api, rotating};
 use clap::Parser;
 use serde_json::{Value, json};
 
 /// The client count and value size for each measurement.
-const CELLS: [(usize, usize); 3] = [(1, 1_024), (64, 1_024), (4, 500_000)];
+const WORKLOADS: [(usize, usize); 3] = [(1, 1_024), (64, 1_024), (4, 500_000)];
 
 /// Compares managers with Docker Swarm.
 #[derive(Parser)]
@@ -28,10 +28,10 @@ struct Args {
     /// Number of rounds; the best and median results are reported
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Instead, measure this many password rotations for a running service
+    /// Measure this many password rotations for a running service, instead of secret creation
     #[arg(long)]
     rotations: Option<usize>,
-    /// Instead, measure the Docker API on both systems, listing this many secrets
+    /// Measure the Docker API instead, using this many secrets for the list benchmark
     #[arg(long)]
     api: Option<usize>,
     /// Number of managers per cluster
@@ -53,8 +53,8 @@ struct Args {
 /// The results of all rounds for one client count.
 #[derive(Default)]
 struct Rounds {
-    coffer: Vec<Cell>,
-    swarm: Vec<Cell>,
+    coffer: Vec<Measurement>,
+    swarm: Vec<Measurement>,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -82,10 +82,10 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         api::measure(&wanted, &managers, &swarm).await?.print(args.json);
         return Ok(());
     }
-    let mut rounds: [Rounds; CELLS.len()] = Default::default();
+    let mut rounds: [Rounds; WORKLOADS.len()] = Default::default();
     for round in 0..args.rounds {
         measure_round(args, &cofferd, &engines, &dir, round, &mut rounds).await?;
-        eprint!("\r{} of {}", round + 1, args.rounds);
+        eprint!("\rround {} of {}", round + 1, args.rounds);
     }
     eprintln!();
     table(&rounds).print(args.json);
@@ -106,12 +106,13 @@ async fn rotate(
     let mut ours = rotating::ours(&managers, dir, rotations).await?;
     let shares = [0.0, 0.5, 0.99];
     let (ours, theirs) = (ours.percentiles(shares), theirs.percentiles(shares));
-    let mut table = Table::new(&["until the last task reads it", "best", "p50", "p99", "unit"]);
+    let mut table =
+        Table::new(&["time until all tasks have the new value", "best", "p50", "p99", "unit"]);
     let ratios = [0, 1, 2].map(|at| theirs[at] / ours[at]);
     for (what, figures, unit) in [
         ("coffer: secret rotate", ours.map(|us| us / 1e3), "ms"),
         ("swarm: secret create, service update", theirs.map(|us| us / 1e3), "ms"),
-        ("ratio", ratios, "x"),
+        ("speedup over swarm", ratios, "x"),
     ] {
         let figures = figures.map(|figure| json!(figure));
         table.row([vec![json!(what)], figures.to_vec(), vec![json!(unit)]].concat());
@@ -130,8 +131,8 @@ async fn measure_round(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
-    for (cell, (clients, bytes)) in rounds.iter_mut().zip(CELLS) {
-        // Alternate which side goes first.
+    for (cell, (clients, bytes)) in rounds.iter_mut().zip(WORKLOADS) {
+        // Alternate which of the two systems is measured first.
         for turn in 0..2 {
             if (turn + round).is_multiple_of(2) {
                 cell.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
@@ -153,7 +154,7 @@ async fn ours(
     idle: &Swarm,
     clients: usize,
     bytes: usize,
-) -> Result<Cell, Box<dyn Error>> {
+) -> Result<Measurement, Box<dyn Error>> {
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
         channels.push(managers[0].connect().await?);
@@ -173,7 +174,7 @@ async fn theirs(
     idle: &[Daemon],
     clients: usize,
     bytes: usize,
-) -> Result<Cell, Box<dyn Error>> {
+) -> Result<Measurement, Box<dyn Error>> {
     let mut creators = Vec::new();
     for number in 0..clients {
         creators.push(swarm.creator(format!("c{clients}-{bytes}-{number}"), bytes).await?);
@@ -184,19 +185,19 @@ async fn theirs(
 
 fn table(rounds: &[Rounds]) -> Table {
     let mut table = Table::new(&[
-        "server",
+        "system",
         "clients",
-        "bytes",
-        "secrets/s best",
-        "secrets/s median",
-        "p50 ms",
-        "p99 ms",
-        "server us/secret",
-        "ratio best",
-        "ratio median",
-        "neighbours %",
+        "value size (B)",
+        "best (secrets/s)",
+        "median (secrets/s)",
+        "p50 (ms)",
+        "p99 (ms)",
+        "server CPU per secret (us)",
+        "best vs. swarm",
+        "median vs. swarm",
+        "other CPU (%)",
     ]);
-    for (Rounds { coffer, swarm }, shape) in rounds.iter().zip(CELLS) {
+    for (Rounds { coffer, swarm }, shape) in rounds.iter().zip(WORKLOADS) {
         let each = coffer.iter().zip(swarm).map(|(a, b)| a.per_second / b.per_second);
         let ratios = [best(coffer).per_second / best(swarm).per_second, median(each)];
         table.row(row("coffer", shape, coffer, Some(ratios)));
@@ -205,15 +206,15 @@ fn table(rounds: &[Rounds]) -> Table {
     table
 }
 
-fn best(cells: &[Cell]) -> &Cell {
-    let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
+fn best(cells: &[Measurement]) -> &Measurement {
+    let by_rate = |a: &&Measurement, b: &&Measurement| a.per_second.total_cmp(&b.per_second);
     cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn row(
     server: &str,
     (clients, bytes): (usize, usize),
-    cells: &[Cell],
+    cells: &[Measurement],
     ratios: Option<[f64; 2]>,
 ) -> Vec<Value> {
     let best = best(cells);
@@ -229,6 +230,6 @@ fn row(
         json!(best.server_us),
         json!(ratios.map(|[best, _]| best)),
         json!(ratios.map(|[_, median]| median)),
-        json!(median(cells.iter().map(|cell| cell.neighbours)) * 100.0),
+        json!(median(cells.iter().map(|cell| cell.other_cpu)) * 100.0),
     ]
 }

@@ -1,9 +1,9 @@
-//! Seeded clocks and randomness for one thread, for tests that must be deterministic.
+//! Simulated clocks and seeded randomness for one thread, for tests that must be deterministic.
 //!
 //! Libraries get the time and random bytes from libc. A test binary that links this crate calls the
-//! functions here instead, because its own symbols take precedence. Threads that have not called
-//! `make_deterministic` are forwarded to the real functions and are unaffected. No product code
-//! links this crate.
+//! functions here instead, because its own symbols take precedence. On threads that have not called
+//! `make_deterministic`, calls are forwarded to the real functions. No product code links this
+//! crate.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
@@ -180,7 +180,8 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int
             let since = EPOCH_SECS * 1_000_000_000 + now();
             Some(since.saturating_add_signed(CLOCK_SKEW.load(Ordering::Relaxed)))
         }
-        // Start well after boot, so that subtracting a short duration does not underflow.
+        // Start the monotonic clock at 1,000 s, so that subtracting a short duration does not
+        // underflow.
         CLOCK_MONOTONIC | CLOCK_MONOTONIC_COARSE | CLOCK_BOOTTIME => {
             Some(now() + 1_000_000_000_000)
         }

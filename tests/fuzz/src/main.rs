@@ -21,7 +21,7 @@ use mutate::mutant;
 use targets::{ALL, FuzzTarget};
 
 fn main() -> ExitCode {
-    // Tools that enumerate tests pass this flag.
+    // Tools that enumerate tests pass `--list`. Report no tests, instead of running them.
     if std::env::args().any(|word| word == "--list") {
         return ExitCode::SUCCESS;
     }

@@ -124,7 +124,7 @@ pub fn keyring(data: &[u8]) {
     }
 }
 
-/// Fuzzes disk key files. Their digest is not keyed, so any contents can pass it.
+/// Fuzzes disk key files. Their checksum is not keyed, so a mutated file can still be valid.
 pub fn disk_key(data: &[u8]) {
     if let Ok(key) = DiskKey::parse(data) {
         assert!(data.windows(32).any(|window| window == key.expose()));

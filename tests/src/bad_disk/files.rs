@@ -23,29 +23,29 @@ enum DirectoryChange {
 /// The state of all files on the disk.
 pub(super) struct Files {
     root: PathBuf,
-    /// Holds removed and replaced files until the change is durable.
-    attic: PathBuf,
-    number_given: u64,
+    /// A directory that holds removed and replaced files until the change is durable.
+    trash: PathBuf,
+    last_inode: u64,
     by_number: BTreeMap<u64, PathBuf>,
     by_path: BTreeMap<PathBuf, u64>,
     changes: BTreeMap<u64, Changes>,
     /// The unflushed changes, each with its directory, oldest first.
-    namings: Vec<(PathBuf, DirectoryChange)>,
+    pending_changes: Vec<(PathBuf, DirectoryChange)>,
 }
 
 impl Files {
-    /// Wraps an existing backing directory, and creates the attic next to it.
+    /// Wraps an existing backing directory, and creates the trash directory next to it.
     pub(super) fn below(root: &Path) -> Self {
-        let attic = root.with_extension("attic");
-        fs::create_dir(&attic).expect("the scratch directory should be writable");
+        let trash = root.with_extension("trash");
+        fs::create_dir(&trash).expect("the scratch directory should be writable");
         let mut files = Self {
             root: root.to_owned(),
-            attic,
-            number_given: ROOT,
+            trash,
+            last_inode: ROOT,
             by_number: BTreeMap::new(),
             by_path: BTreeMap::new(),
             changes: BTreeMap::new(),
-            namings: Vec::new(),
+            pending_changes: Vec::new(),
         };
         files.forget_numbers();
         files
@@ -66,10 +66,10 @@ impl Files {
         if let Some(number) = self.by_path.get(path) {
             return *number;
         }
-        self.number_given += 1;
-        self.by_path.insert(path.to_owned(), self.number_given);
-        self.by_number.insert(self.number_given, path.to_owned());
-        self.number_given
+        self.last_inode += 1;
+        self.by_path.insert(path.to_owned(), self.last_inode);
+        self.by_number.insert(self.last_inode, path.to_owned());
+        self.last_inode
     }
 
     /// Returns a file's unflushed changes.
@@ -91,12 +91,13 @@ impl Files {
     /// Records that a directory was flushed.
     pub(super) fn mark_directory_flushed(&mut self, number: u64) {
         let Ok(folder) = self.path(number) else { return };
-        let (safe, rest): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.namings).into_iter().partition(|(own, _)| *own == folder);
-        self.namings = rest;
-        for (_, naming) in safe {
+        let (safe, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending_changes)
+            .into_iter()
+            .partition(|(own, _)| *own == folder);
+        self.pending_changes = rest;
+        for (_, change) in safe {
             let (DirectoryChange::Removed { kept, .. }
-            | DirectoryChange::Renamed { replaced: Some(kept), .. }) = naming
+            | DirectoryChange::Renamed { replaced: Some(kept), .. }) = change
             else {
                 continue;
             };
@@ -104,9 +105,9 @@ impl Files {
         }
     }
 
-    fn note(&mut self, path: &Path, naming: DirectoryChange) {
+    fn note(&mut self, path: &Path, change: DirectoryChange) {
         let folder = path.parent().expect("a path under the root has a parent").to_owned();
-        self.namings.push((folder, naming));
+        self.pending_changes.push((folder, change));
     }
 
     /// Records the creation of a file or directory.
@@ -122,9 +123,9 @@ impl Files {
         Ok(())
     }
 
-    /// Moves `path` to the attic.
+    /// Moves `path` to the trash directory, and returns its new path.
     fn keep(&mut self, path: &Path) -> io::Result<PathBuf> {
-        let kept = self.attic.join(crate::scratch::random_name());
+        let kept = self.trash.join(crate::scratch::random_name());
         fs::rename(path, &kept)?;
         self.moved(path, &kept);
         Ok(kept)
@@ -182,26 +183,26 @@ impl Files {
             changes.after_outage(&file, rng).expect("the backing directory should be usable");
         }
         let mut kept: BTreeMap<PathBuf, usize> = BTreeMap::new();
-        for (folder, _) in &self.namings {
+        for (folder, _) in &self.pending_changes {
             *kept.entry(folder.clone()).or_default() += 1;
         }
         let mut left = kept.clone();
         kept.values_mut().for_each(|count| *count = rng.below(*count + 1));
-        for (folder, naming) in std::mem::take(&mut self.namings).into_iter().rev() {
+        for (folder, change) in std::mem::take(&mut self.pending_changes).into_iter().rev() {
             let left = left.get_mut(&folder).expect("every directory was counted above");
             if *left > kept[&folder] {
-                self.undo(naming);
+                self.undo(change);
             }
             *left -= 1;
         }
-        fs::remove_dir_all(&self.attic).expect("the scratch directory should be writable");
-        fs::create_dir(&self.attic).expect("the scratch directory should be writable");
+        fs::remove_dir_all(&self.trash).expect("the scratch directory should be writable");
+        fs::create_dir(&self.trash).expect("the scratch directory should be writable");
         self.forget_numbers();
     }
 
     /// Undoes a directory change. Errors are ignored, because the directory itself may be gone.
-    fn undo(&mut self, naming: DirectoryChange) {
-        match naming {
+    fn undo(&mut self, change: DirectoryChange) {
+        match change {
             DirectoryChange::Made(path) => {
                 fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).ok();
             }

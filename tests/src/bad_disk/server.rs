@@ -19,21 +19,22 @@ use fuser::{
 
 use super::{PendingFlush, Shared, lock};
 
-/// Disables kernel caching, because anything may change after a power loss.
+/// A cache lifetime of zero. The kernel must not cache entries, because any of them may change
+/// after a simulated power loss.
 const NO_CACHE: Duration = Duration::ZERO;
 
 pub(super) struct Server {
     shared: Arc<Shared>,
     open: Mutex<BTreeMap<u64, Arc<File>>>,
-    handles_given: AtomicU64,
+    next_handle: AtomicU64,
 }
 
-/// Makes file data bypass the page cache.
+/// The open flag that makes file data bypass the page cache.
 const DIRECT_IO: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
 
 impl Server {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, open: Mutex::default(), handles_given: AtomicU64::new(0) }
+        Self { shared, open: Mutex::default(), next_handle: AtomicU64::new(0) }
     }
 
     fn path(&self, ino: INodeNo) -> io::Result<PathBuf> {
@@ -45,19 +46,19 @@ impl Server {
     }
 
     /// Checks whether the active faults allow a change.
-    fn may_change(&self, is_more: bool) -> io::Result<()> {
-        let trouble = self.shared.trouble();
-        if trouble.is_off || trouble.fails_writes {
+    fn may_change(&self, needs_space: bool) -> io::Result<()> {
+        let faults = self.shared.faults();
+        if faults.is_off || faults.fails_writes {
             return Err(rustix::io::Errno::IO.into());
         }
-        if is_more && trouble.is_full {
+        if needs_space && faults.is_full {
             return Err(rustix::io::Errno::NOSPC.into());
         }
         Ok(())
     }
 
     fn keep(&self, file: File) -> FileHandle {
-        let handle = self.handles_given.fetch_add(1, Ordering::Relaxed);
+        let handle = self.next_handle.fetch_add(1, Ordering::Relaxed);
         lock(&self.open).insert(handle, Arc::new(file));
         FileHandle(handle)
     }
@@ -132,13 +133,13 @@ impl Server {
 
     /// Completes a flush immediately, after a delay, or once the disk stops hanging.
     fn settle(&self, waiting: PendingFlush) {
-        let trouble = self.shared.trouble();
-        if trouble.hangs {
+        let faults = self.shared.faults();
+        if faults.hangs {
             lock(&self.shared.waiting).push(waiting);
-        } else if trouble.flush_ms > 0 {
+        } else if faults.flush_ms > 0 {
             let shared = Arc::clone(&self.shared);
             thread::spawn(move || {
-                thread::sleep(Duration::from_millis(trouble.flush_ms));
+                thread::sleep(Duration::from_millis(faults.flush_ms));
                 shared.finish(waiting);
             });
         } else {
@@ -360,11 +361,11 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(PendingFlush { ino: ino.0, is_names: false, reply });
+        self.settle(PendingFlush { ino: ino.0, is_directory: false, reply });
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(PendingFlush { ino: ino.0, is_names: true, reply });
+        self.settle(PendingFlush { ino: ino.0, is_directory: true, reply });
     }
 
     fn readdir(
@@ -394,7 +395,8 @@ impl Filesystem for Server {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        // Always report the same free space. Another test covers what a full disk reports.
+        // Always report plenty of free space. Low disk space is tested separately, on a small
+        // tmpfs.
         reply.statfs(1 << 24, 1 << 23, 1 << 23, 1 << 20, 1 << 20, 4096, 255, 4096);
     }
 }

@@ -37,8 +37,8 @@ impl Changes {
         let length_before = file.metadata()?.len();
         let mut before = read(file, offset, count)?;
         let end = offset + as_u64(count);
-        // Overwriting a lost sector makes it storable again. Its undo data must be what the disk
-        // really holds.
+        // A sector that was lost in a failed flush can become durable again once it is overwritten.
+        // Its undo record must contain what is really on disk, not what readers see.
         let covered: Vec<u64> = (offset.div_ceil(as_u64(SECTOR))..end / as_u64(SECTOR)).collect();
         for sector in covered {
             let Some(stored) = self.lost.remove(&sector) else { continue };
@@ -96,7 +96,8 @@ impl Changes {
     pub(super) fn after_outage(&self, file: &File, rng: &mut SeededRng) -> io::Result<()> {
         let (live, stored) = self.images(file)?;
         let sectors = live.chunks(SECTOR).zip(stored.chunks(SECTOR));
-        // Often keep everything or nothing, as when a single write was in flight.
+        // In a third of the cases, keep either all sectors or none, as when a single write was in
+        // flight.
         let all = (rng.below(3) == 0).then(|| rng.toss());
         for (sector, (live, stored)) in (0_u64..).zip(sectors) {
             if live != stored && !all.unwrap_or_else(|| rng.toss()) {

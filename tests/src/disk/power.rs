@@ -8,7 +8,7 @@ use super::{FaultyDisk, Image, Operation};
 const SECTOR: usize = 512;
 /// The unit in which the page cache writes data back.
 const PAGE: usize = 4096;
-/// With at most this many pending operations, every subset is tried.
+/// The maximum number of pending operations for which every subset is tried.
 const ALL_SUBSETS: usize = 4;
 
 /// The effect of a power loss on one unflushed operation.
@@ -106,14 +106,15 @@ impl Outage {
         image
     }
 
-    /// Returns one random state that a power loss here could leave.
+    /// Returns a random disk state that a power loss at this point could leave.
     pub fn any_image(&self, rng: &mut SeededRng) -> Image {
         let fates: Vec<_> = self.pending.iter().map(|_| random_outcome(rng)).collect();
         self.image(&fates)
     }
 
-    /// Returns states that a power loss here could leave. These are all subsets of the pending
-    /// operations if there are few, `random` random states, and each way of tearing the last write.
+    /// Returns disk states that a power loss at this point could leave: every subset of the pending
+    /// operations (if there are few), `random` random states, and each way of tearing the last
+    /// write.
     pub fn images(&self, rng: &mut SeededRng, random: usize) -> Vec<Image> {
         let count = self.pending.len();
         let mut images = Vec::new();
@@ -149,7 +150,7 @@ impl Outage {
         let mut fates: Vec<_> = (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
         for unit in [SECTOR, PAGE] {
             fates.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
-            // Only the first unit is missing, or only the last one.
+            // Also try losing only the first unit, and losing only the last one.
             fates.push(CrashOutcome::Units { bytes: unit, bits: !1 });
             let last = bytes.len().div_ceil(unit).saturating_sub(1);
             fates.push(CrashOutcome::Units { bytes: unit, bits: !(1 << (last % 64)) });

@@ -149,7 +149,7 @@ fn task_secrets_stay_only_in_guarded_pages() {
     node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).assert_ok();
     node.logs_with("web", "80000");
     assert_only_in_guarded_pages(&daemon, &second, "after a live rotation");
-    // The previous revision is kept for reads in progress, but older ones are not.
+    // The daemon keeps the previous version for reads in progress, but must erase older ones.
     node.coffer_reading(&["secret", "rotate", "db", "-"], &third.value(90_000)).assert_ok();
     node.logs_with("web", "90000");
     assert_only_in_guarded_pages(&daemon, &third, "after it was rotated again");
@@ -161,7 +161,8 @@ fn task_secrets_stay_only_in_guarded_pages() {
     daemon.stop();
 }
 
-/// The task's init process also reads the value, in order to pass it to the command.
+/// The task's init process reads the value in order to pass it to the command, and must then erase
+/// its own copy.
 #[test]
 fn env_secret_is_erased_from_helper_processes() {
     let Some(node) = Node::for_test() else { return };

@@ -52,7 +52,7 @@ impl Drop for Installed {
     }
 }
 
-/// Returns a unique sleep duration, which identifies the sleeping process by its arguments.
+/// Returns a unique sleep duration, so that a test can find the sleeping process by its arguments.
 pub(crate) fn mark() -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);

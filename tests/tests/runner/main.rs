@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Some("resolver") => run(&[reach::RESOLVER], ""),
         Some("without-privilege") => run(&[rootless::WITHOUT_PRIVILEGE], ""),
         Some("time") => times::time_launches(),
-        // Tools that enumerate tests pass this flag.
+        // Tools that enumerate tests pass `--list`. Report no tests, instead of running them.
         Some("--list") => ExitCode::SUCCESS,
         _ if !rustix::process::geteuid().is_root() => {
             coffer_tests::skipped("needs root");

@@ -1,4 +1,4 @@
-//! Tests what a task can see and reach, and which mounts it cannot remove.
+//! Tests task isolation: what a task can see and access, and that it cannot remove its mounts.
 
 use std::io::Write;
 use std::process::Command;
@@ -24,7 +24,7 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
     task_cannot_reach_its_init_process,
     temporary_directories_are_private,
     hidden_directories_are_empty,
-    no_mount_reaches_the_host,
+    task_mounts_are_not_visible_on_the_host,
 ];
 
 async fn dynamic_user_has_no_privileges() {
@@ -60,8 +60,8 @@ async fn namespace_root_is_unprivileged_on_the_host() {
 
 // Case 4.
 async fn run_contains_only_secrets() {
-    // The host's mounts under /run remain underneath, out of reach. Their device numbers identify
-    // them.
+    // The host's mounts under /run still appear in the mount table, although the task cannot reach
+    // them. Filter them out by device number.
     let device = |line: &str| line.split(' ').nth(2).map(str::to_owned);
     let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let host: Vec<_> = host.lines().map(device).collect();
@@ -106,7 +106,7 @@ async fn secrets_cannot_be_unmounted_or_written() {
 
 async fn setup_does_not_access_the_secrets_mount() {
     let Some((mount, device)) = silent_mount() else {
-        coffer_tests::skipped("there is no /dev/fuse");
+        coffer_tests::skipped("needs /dev/fuse");
         return;
     };
     let prepared = launch(&shell(DYNAMIC, "exit 9"), mount).await.unwrap();
@@ -210,7 +210,7 @@ async fn hidden_directories_are_empty() {
     assert_eq!(text, expected);
 }
 
-async fn no_mount_reaches_the_host() {
+async fn task_mounts_are_not_visible_on_the_host() {
     let before = coffer_tests::processes::mounts();
     let task = start(&spec(DYNAMIC, &["sleep", "1000"])).await.unwrap();
     assert_eq!(coffer_tests::processes::mounts(), before);

@@ -20,10 +20,10 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
     run_contains_only_secrets,
     nothing_can_be_unmounted,
     the_daemons_directories_are_hidden,
-    the_daemon_is_out_of_reach,
-    a_stop_reaches_the_task,
+    task_cannot_reach_the_daemon,
+    stop_signal_reaches_the_task,
     task_is_lost_when_its_helper_is_killed,
-    another_user_is_refused_clearly,
+    rootless_daemon_cannot_run_tasks_as_other_users,
     many_tasks_leave_nothing_behind,
 ];
 
@@ -83,7 +83,7 @@ async fn the_daemons_directories_are_hidden() {
     assert_eq!(out, format!("{REFUSED}umount {path}: 22\n"));
 }
 
-async fn the_daemon_is_out_of_reach() {
+async fn task_cannot_reach_the_daemon() {
     let out = task_stdout(shell(
         USER,
         "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; kill -9 1; echo here",
@@ -98,7 +98,7 @@ async fn the_daemon_is_out_of_reach() {
     }
 }
 
-async fn a_stop_reaches_the_task() {
+async fn stop_signal_reaches_the_task() {
     let mut task = start(&spec(USER, &["sleep", "1000"])).await.unwrap();
     task.stop_handle().stop(15, Duration::from_secs(9)).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(15));
@@ -112,7 +112,7 @@ async fn task_is_lost_when_its_helper_is_killed() {
     until("all processes have exited", || processes_with(&mark).is_empty()).await;
 }
 
-async fn another_user_is_refused_clearly() {
+async fn rootless_daemon_cannot_run_tasks_as_other_users() {
     let mut other = spec(USER, &["true"]);
     other.user = DYNAMIC;
     let secrets = secrets(USER);

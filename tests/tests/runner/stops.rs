@@ -20,13 +20,13 @@ const UNPRIVILEGED_UID: u32 = 61_236;
 pub(crate) const CASES: &[(&str, Case)] = cases![
     orphans_are_reaped,
     grandchildren_exit_with_the_command,
-    a_stop_is_graceful_first,
+    stop_signals_the_task_before_killing_it,
     stop_kills_after_the_grace_period,
-    late_stop_has_no_effect,
+    stopping_a_task_as_it_exits_is_safe,
     handled_signal_does_not_stop_the_task,
     dropped_task_is_killed,
     dropped_prepared_task_is_killed,
-    a_cancelled_launch_leaves_nothing,
+    canceled_launch_leaves_no_processes,
     task_is_lost_when_its_helper_is_killed,
     killed_init_process_is_reported,
     killing_the_daemon_kills_its_tasks,
@@ -64,7 +64,7 @@ async fn ready(script: &str) -> (coffer_runner::RunningTask, coffer_runner::Task
     (task, output)
 }
 
-async fn a_stop_is_graceful_first() {
+async fn stop_signals_the_task_before_killing_it() {
     let script = "trap 'exit 3' TERM; echo ready; while :; do sleep 0.01; done";
     let (mut task, _output) = ready(script).await;
     let grace = Duration::from_secs(30);
@@ -85,7 +85,7 @@ async fn stop_kills_after_the_grace_period() {
     assert!((200..25_000).contains(&took.as_millis()), "{took:?}");
 }
 
-async fn late_stop_has_no_effect() {
+async fn stopping_a_task_as_it_exits_is_safe() {
     for micros in (0..1500).step_by(50) {
         let mut task = start(&shell(DYNAMIC, "trap '' TERM; exit 4")).await.unwrap();
         tokio::time::sleep(Duration::from_micros(micros)).await;
@@ -134,7 +134,7 @@ async fn dropped_prepared_task_is_killed() {
     until("all processes have exited", || !is_alive(init) && children() == 0).await;
 }
 
-async fn a_cancelled_launch_leaves_nothing() {
+async fn canceled_launch_leaves_no_processes() {
     let mark = mark();
     for micros in [0, 200, 500, 1000, 1500, 2000, 3000] {
         let spec = shell(DYNAMIC, &format!("sleep {mark}"));

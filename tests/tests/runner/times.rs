@@ -1,4 +1,4 @@
-//! Measures the time and memory that a task costs. Nothing is asserted.
+//! Measures a task's launch time and memory use. Nothing is asserted.
 
 use std::fs;
 use std::process::ExitCode;

@@ -38,17 +38,19 @@ fn draft(name: &str) -> NewSecret {
     }
 }
 
-/// Sends the same request to create a config twice. The retry must get the original response.
-/// Register writes cannot check this well, because their version number hides most duplicates.
+/// Sends the same create request twice, and checks that the retry gets the original response.
+/// Writes to the registers are a poor test of this, because their version numbers hide most
+/// duplicates.
 pub async fn create_twice(manager: &Manager) {
     let context = RequestContext { request: Some(RequestId([1; 16])), ..RequestContext::default() };
     let create = || manager.create_secrets(context.clone(), Class::Config, vec![draft("twice")]);
     if let (Ok(_), Err(CallError::Refused(refusal))) = (create().await, create().await) {
-        stage().wrong(format!("a repeated request was applied again: {refusal}"));
+        stage().record_violation(format!("a repeated request was applied again: {refusal}"));
     }
 }
 
-/// Creates the registers. Each starts with the value zero, which no client writes.
+/// Creates the registers, which are the configs that clients read and write. Each starts with the
+/// value zero, which no client writes.
 pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
         let draft = draft(&name(key));
@@ -63,7 +65,7 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes and reads whenever this node is a manager, until its process dies.
+/// Writes and reads random registers while this node is a manager, until its process dies.
 pub async fn work(node: usize) {
     loop {
         sleep(Duration::from_millis(below(PAUSE_MS))).await;
@@ -158,7 +160,7 @@ impl Client {
         if let (Some(one), Some(other)) = both
             && one.version != other.version
         {
-            stage().wrong(format!("one request created both {one:?} and {other:?}"));
+            stage().record_violation(format!("one request created both {one:?} and {other:?}"));
         }
         both.0.or(both.1)
     }
@@ -168,7 +170,7 @@ impl Client {
         let start = stage().moment();
         let Ok(Ok(view)) = timeout(CALL_TIMEOUT, self.manager.read()).await else { return };
         let Ok(config) = view.state.configs().find(&name(key)) else {
-            return stage().wrong(format!("register {key} is gone"));
+            return stage().record_violation(format!("register {key} is gone"));
         };
         let version = config.current_version().expect("a register has a current version");
         let opened = match self.manager.open_version(Class::Config, config.id, version) {

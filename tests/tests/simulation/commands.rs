@@ -14,7 +14,7 @@ use crate::node::chain;
 use crate::stage::{below, lock, once_in, stage};
 use crate::task::{Outcome, call};
 
-/// Longer than any command's own timeout, in milliseconds.
+/// The time limit for a command, in milliseconds. It is longer than any command's own timeout.
 const COMMAND_TIMEOUT_MS: u64 = 120_000;
 
 /// A shell on one machine.
@@ -65,7 +65,7 @@ impl Shell {
         .await
     }
 
-    /// Runs `swarm join-token` on a manager, and `swarm join` here.
+    /// Runs `swarm join-token` on a manager, and then `swarm join` on this machine.
     pub async fn join(self, manager: usize, role: Role) -> Outcome {
         let ask = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
         let tokens = call(manager, COMMAND_TIMEOUT_MS, ask).await?;
@@ -190,7 +190,7 @@ fn save_unlock_key(locked: &Locked) {
     lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
 }
 
-/// Names a node and its machine, for the trace.
+/// Formats a node's ID and machine for the trace.
 pub fn label(id: NodeId) -> String {
     format!("{id} at {:?}", stage().machine_of(id))
 }

@@ -1,4 +1,4 @@
-//! Checks the availability contract: if a majority of each active voter set is running, unlocked
+//! Checks the availability guarantee: if a majority of each active voter set is running, unlocked
 //! and connected, a write succeeds within 10 s plus the time to transfer missing data.
 
 use std::sync::atomic::Ordering;
@@ -9,26 +9,27 @@ use crate::run::World;
 use crate::stage::{below, lock, now_ms, once_in, shuffled, stage};
 use crate::{clients, node, task};
 
-/// The 10 s that the contract allows, plus 0.5 s to transfer a small log or snapshot.
+/// The time limit for a write: the guaranteed 10 s, plus 0.5 s to transfer a small log or snapshot.
 const WRITE_WITHIN_MS: u64 = 10_500;
-/// The time between two attempts to write. The managers take turns.
+/// The delay between write attempts. Each attempt goes to the next manager.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// The longest pause between two starts, in milliseconds. It exceeds the time that a starting
-/// manager waits for its peers.
+/// The longest pause between starting one machine and the next, in milliseconds. It exceeds the
+/// time that a starting manager waits for its peers.
 const START_PAUSE_MS: u64 = 3_000;
-/// How long the survivors get to act on what they last heard from the stopped nodes.
-const AFTERMATH: Duration = Duration::from_secs(1);
+/// How long the remaining nodes get to process the last messages from the stopped ones.
+const SURVIVOR_DELAY: Duration = Duration::from_secs(1);
 
 /// Leaves only a bare majority running, and checks that it accepts writes.
 pub fn check(world: &mut World<'_>) {
     faults::heal(world);
-    // A node that is leaving must finish or abort first, because it may erase its disk.
+    // Stop any node that is in the middle of leaving. Otherwise it could erase its disk after the
+    // majority has been chosen.
     world.operator.leaver().into_iter().for_each(|node| stop(world, node));
     if once_in(3) {
-        // Some nodes keep running, along with their in-memory state.
+        // Keep a majority running, so that those nodes retain their in-memory state.
         let kept = majority(&[]).unwrap_or_default();
         stage().nodes().filter(|node| !kept.contains(node)).for_each(|node| stop(world, node));
-        world.pass(AFTERMATH);
+        world.pass(SURVIVOR_DELAY);
     } else {
         stage().nodes().for_each(|node| stop(world, node));
         stage().lossy_until_ms.store(0, Ordering::Relaxed);
@@ -36,15 +37,17 @@ pub fn check(world: &mut World<'_>) {
     let running: Vec<usize> = stage().nodes().filter(|node| is_up(world, *node)).collect();
     let Some(chosen) = majority(&running) else {
         let sets = lock(&stage().ledger).sets();
-        return stage().wrong(format!("no majority of {sets:?} still has its disks"));
+        return stage().record_violation(format!("no majority of {sets:?} still has its disks"));
     };
     start_slowly(world, &chosen);
-    // The second write shows that no pending change takes the majority away again.
+    // Write twice, to check that no pending membership change breaks the majority after the first
+    // write.
     for pause_ms in [node::UNLOCK_MS, 1_000] {
         world.pass(Duration::from_millis(pause_ms));
         if !accepts_write(world) {
             let sets = lock(&stage().ledger).sets();
-            return stage().wrong(format!("machines {chosen:?} of {sets:?} accept no writes"));
+            return stage()
+                .record_violation(format!("machines {chosen:?} of {sets:?} accept no writes"));
         }
     }
 }
@@ -85,7 +88,8 @@ fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
 }
 
 fn accepts_write(world: &mut World<'_>) -> bool {
-    // TCP would resend what the simulated network dropped; here only a keep-alive ends the wait.
+    // Real TCP would retransmit dropped packets, but the simulated network does not. Such a
+    // connection stays stuck until its keep-alive times out, so start the deadline after that.
     let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
     let (since, known) = (stage().moment(), lock(&stage().calls).len());
     let is_written = || {
@@ -94,7 +98,8 @@ fn accepts_write(world: &mut World<'_>) -> bool {
     };
     let mut turn = 0;
     while now_ms() < connected_ms + WRITE_WITHIN_MS {
-        // One at a time: the search for a linearization is exponential in concurrent writes.
+        // Start one write at a time, because the cost of the linearizability check grows
+        // exponentially with the number of concurrent writes.
         let managers = stage().managers();
         turn += 1;
         if let Some(&node) = managers.get(turn % managers.len().max(1)) {

@@ -24,8 +24,8 @@ type Folders = BTreeMap<String, u64>;
 #[derive(Clone)]
 pub struct Disk {
     pub files: FaultyDisk,
-    /// The flushed directory names, followed by each later state. Any one of these may survive a
-    /// power loss.
+    /// The history of the subdirectory names: the last flushed state, followed by each later state.
+    /// Any one of these may survive a power loss.
     folders: Arc<Mutex<Vec<Folders>>>,
 }
 
@@ -93,7 +93,7 @@ impl Disk {
     }
 }
 
-/// Returns the state directory of the node that is running.
+/// Returns the state directory of the node that the simulator is currently executing.
 pub fn home(_state_dir: &Path) -> Box<dyn Home> {
     let node = stage().current().expect("only nodes use a state directory");
     Box::new(lock(&stage().machines[node].disk).clone())
@@ -175,7 +175,7 @@ impl Folder for Disk {
             let new = [(name.to_owned(), stage().moment())];
             self.change(format!("create {name}"), |folders| folders.extend(new));
         }
-        // The real implementation also flushes here.
+        // Flush the parent directory, as the real implementation does.
         self.flush()?;
         self.existing(name)
     }

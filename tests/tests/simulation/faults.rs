@@ -12,13 +12,13 @@ use crate::run::World;
 use crate::stage::{MachineRequest, below, lock, now_ms, once_in, stage};
 
 /// The maximum duration of a fault, in milliseconds. It spans several elections.
-const LASTS_MS: u64 = 2_000;
+const FAULT_DURATION_MS: u64 = 2_000;
 /// The flush duration at which a disk counts as hung, in milliseconds.
 const HANGS_MS: u64 = 2_500;
 /// How long to wait for a Raft membership change, so that the fault can strike during it.
 const CHANGE_WITHIN: Duration = Duration::from_millis(1_500);
-/// How long a fault waits for a command that needs a calm cluster.
-const CALM_WITHIN: Duration = Duration::from_secs(60);
+/// How long the next fault may be postponed for a command that must run without faults.
+const FAULT_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long keep-alives take to detect a dead connection, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 10_000;
 /// How long to wait for an acknowledged write before cutting power to all machines.
@@ -36,18 +36,18 @@ pub fn inject_faults(world: &mut World<'_>, length: Duration) {
         if once_in(2) {
             await_change(world);
         }
-        await_calm(world);
-        stage().is_troubled.store(true, Ordering::Relaxed);
+        wait_until_faults_resume(world);
+        stage().has_active_fault.store(true, Ordering::Relaxed);
         if world.sim.elapsed() >= end {
             return;
         }
         one(world, below(KINDS), victim());
-        world.pass(Duration::from_millis(100 + below(LASTS_MS)));
+        world.pass(Duration::from_millis(100 + below(FAULT_DURATION_MS)));
         // Sometimes skip healing, so that the next fault overlaps this one.
         if !once_in(3) {
             heal(world);
             stage().nodes().filter(|node| !stays_down(*node)).for_each(|node| start(world, node));
-            stage().is_troubled.store(stage().nodes().any(stays_down), Ordering::Relaxed);
+            stage().has_active_fault.store(stage().nodes().any(stays_down), Ordering::Relaxed);
             world.pass(Duration::from_millis(below(1_500)));
         }
     }
@@ -57,7 +57,7 @@ fn stays_down(node: usize) -> bool {
     stage().machines[node].stays_down.load(Ordering::Relaxed)
 }
 
-/// Waits until Raft's membership changes, and for a few more messages.
+/// Waits until the Raft membership changes, and then long enough for a few more messages to arrive.
 fn await_change(world: &mut World<'_>) {
     let changes = || lock(&stage().ledger).changes();
     let before = changes() + below(3);
@@ -65,9 +65,9 @@ fn await_change(world: &mut World<'_>) {
     world.pass(Duration::from_millis(below(16)));
 }
 
-fn await_calm(world: &mut World<'_>) {
-    let is_over = || !stage().needs_calm.load(Ordering::Relaxed);
-    world.must("a manager leaves a calm cluster", CALM_WITHIN, is_over);
+fn wait_until_faults_resume(world: &mut World<'_>) {
+    let is_over = || !stage().are_faults_paused.load(Ordering::Relaxed);
+    world.must("a manager leaves a calm cluster", FAULT_PAUSE_MAX, is_over);
 }
 
 /// Picks the leader half of the time, and a random machine otherwise.
@@ -79,15 +79,16 @@ fn victim() -> usize {
 fn one(world: &mut World<'_>, kind: u64, victim: usize) {
     stage().note(|| format!("fault {kind} on {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
-    let spot = &stage().machines[victim];
+    let machine = &stage().machines[victim];
     if matches!(kind, 6..=8 | 11) {
         stage().lossy_until_ms.store(u64::MAX, Ordering::Relaxed);
     }
     match kind {
         0 | 1 if !stays_down(victim) => {
             kill(world, victim);
-            // Either the daemon restarts immediately, or its machine refuses connections.
-            spot.is_away.store(once_in(2), Ordering::Relaxed);
+            // Either restart the daemon immediately, or leave it down so that its machine refuses
+            // connections.
+            machine.is_daemon_down.store(once_in(2), Ordering::Relaxed);
             world.sim.bounce(host(victim));
         }
         2 => cut_power(world, victim, once_in(2)),
@@ -100,17 +101,17 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
         10 => world.sim.set_max_message_latency(Duration::from_millis(10 + below(300))),
         11 => world.sim.set_fail_rate(0.01),
         12 | 13 => fail_disk(victim),
-        14 if once_in(2) => spot.flush_ms.store(HANGS_MS, Ordering::Relaxed),
-        14 => spot.flush_ms.store(10 + below(200), Ordering::Relaxed),
-        15 | 16 => drop(spot.resets.fetch_add(1, Ordering::Relaxed)),
+        14 if once_in(2) => machine.flush_ms.store(HANGS_MS, Ordering::Relaxed),
+        14 => machine.flush_ms.store(10 + below(200), Ordering::Relaxed),
+        15 | 16 => drop(machine.resets.fetch_add(1, Ordering::Relaxed)),
         18 | 19 if !stage().nodes().any(stays_down) && may_stay_down(victim) => {
-            spot.stays_down.store(true, Ordering::Relaxed);
+            machine.stays_down.store(true, Ordering::Relaxed);
             stop(world, victim);
         }
         4 | 17 => cut_power_of_slow_disks(world),
         _ => {
             let secs = i64::try_from(below(7_200)).expect("the offset fits in i64") - 3_600;
-            spot.off.store(secs * 1_000_000_000, Ordering::Relaxed);
+            machine.clock_skew.store(secs * 1_000_000_000, Ordering::Relaxed);
         }
     }
 }
@@ -134,7 +135,7 @@ fn cut_power(world: &mut World<'_>, node: usize, keeps_any: bool) {
 }
 
 /// Cuts power to all machines right after an acknowledgment, to expose any write that was not yet
-/// durable. A single disk that kept the write could hide the bug.
+/// durable. All machines lose power, because one surviving copy of the write would hide such a bug.
 fn cut_all_power(world: &mut World<'_>) {
     let acknowledged = || stage().acknowledged.load(Ordering::Relaxed);
     let before = acknowledged();
@@ -152,27 +153,27 @@ fn cut_power_of_slow_disks(world: &mut World<'_>) {
 }
 
 fn end(world: &mut World<'_>, node: usize, disk: Disk) {
-    let spot = &stage().machines[node];
+    let machine = &stage().machines[node];
     // Swap the disk first, to discard anything that the node's tasks write while they are dropped.
-    *lock(&spot.disk) = disk;
+    *lock(&machine.disk) = disk;
     // This has no effect on a node that is already down.
     world.sim.crash(host(node));
-    lock(&spot.process).take();
-    spot.flushes_until_ms.store(0, Ordering::Relaxed);
-    spot.is_disk_bad.store(false, Ordering::Relaxed);
-    spot.has_ended.store(false, Ordering::Relaxed);
+    lock(&machine.process).take();
+    machine.flushes_until_ms.store(0, Ordering::Relaxed);
+    machine.is_disk_bad.store(false, Ordering::Relaxed);
+    machine.has_ended.store(false, Ordering::Relaxed);
     stage().note(|| format!("node {node} is down"));
 }
 
 /// Makes writes or flushes fail permanently from a random point on. The process must then exit.
 fn fail_disk(node: usize) {
-    let spot = &stage().machines[node];
-    let disk = lock(&spot.disk);
+    let machine = &stage().machines[node];
+    let disk = lock(&machine.disk);
     let after = usize::try_from(below(12)).expect("the count fits in usize");
-    let call =
-        [Call::Write, Call::Flush, Call::FlushNames][usize::try_from(below(3)).expect("small")];
-    disk.files.fail(Failure { call, after, errno: Errno::IO, for_ever: true });
-    spot.is_disk_bad.store(true, Ordering::Relaxed);
+    let call = [Call::Write, Call::Flush, Call::FlushNames]
+        [usize::try_from(below(3)).expect("the index fits in usize")];
+    disk.files.fail(Failure { call, after, errno: Errno::IO, is_permanent: true });
+    machine.is_disk_bad.store(true, Ordering::Relaxed);
 }
 
 /// Repairs the network, the disks and the clocks. Nodes that are down stay down.
@@ -186,12 +187,13 @@ pub fn heal(world: &mut World<'_>) {
             world.sim.release(host(node), host(other));
             world.sim.repair(host(node), host(other));
         }
-        let spot = &stage().machines[node];
-        spot.flush_ms.store(FLUSH_MS, Ordering::Relaxed);
-        spot.off.store(0, Ordering::Relaxed);
-        let hangs = spot.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
-        if hangs || spot.is_disk_bad.load(Ordering::Relaxed) {
-            // This models moving the data to a new disk, or the same disk recovering after a pause.
+        let machine = &stage().machines[node];
+        machine.flush_ms.store(FLUSH_MS, Ordering::Relaxed);
+        machine.clock_skew.store(0, Ordering::Relaxed);
+        let hangs = machine.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
+        if hangs || machine.is_disk_bad.load(Ordering::Relaxed) {
+            // Stop the node so that it restarts on a healthy disk. This models moving the data to a
+            // new disk, or the same disk recovering.
             stop(world, node);
         }
     }
@@ -199,36 +201,37 @@ pub fn heal(world: &mut World<'_>) {
 
 /// Returns whether a node's daemon is running or starting.
 pub fn is_up(world: &mut World<'_>, node: usize) -> bool {
-    !stage().machines[node].is_away.load(Ordering::Relaxed) && world.sim.is_host_running(host(node))
+    !stage().machines[node].is_daemon_down.load(Ordering::Relaxed)
+        && world.sim.is_host_running(host(node))
 }
 
 /// Starts a node's daemon, unless it is running.
 pub fn start(world: &mut World<'_>, node: usize) {
     if !is_up(world, node) {
-        stage().machines[node].is_away.store(false, Ordering::Relaxed);
+        stage().machines[node].is_daemon_down.store(false, Ordering::Relaxed);
         world.sim.bounce(host(node));
     }
 }
 
-/// Stops a node by a kill or by power loss.
+/// Stops a node, either by killing its process or by cutting its power.
 pub fn stop(world: &mut World<'_>, node: usize) {
     if once_in(2) { kill(world, node) } else { cut_power(world, node, once_in(2)) }
 }
 
 /// Removes processes that have exited, and carries out the operator's requests.
-pub fn tend(world: &mut World<'_>) {
+pub fn handle_exits_and_requests(world: &mut World<'_>) {
     for node in stage().nodes() {
-        let spot = &stage().machines[node];
-        if spot.has_ended.load(Ordering::Relaxed) {
+        let machine = &stage().machines[node];
+        if machine.has_ended.load(Ordering::Relaxed) {
             stop(world, node);
         }
-        let Some(request) = lock(&spot.request).take() else { continue };
+        let Some(request) = lock(&machine.request).take() else { continue };
         stage().note(|| format!("operator: {request:?} {node}"));
         let was_up = is_up(world, node);
         match request {
             MachineRequest::Move => {
                 kill(world, node);
-                spot.moves.fetch_add(1, Ordering::Relaxed);
+                machine.moves.fetch_add(1, Ordering::Relaxed);
             }
             MachineRequest::Wipe => end(world, node, Disk::default()),
         }

@@ -94,7 +94,8 @@ impl Simulation for Simulated {
     fn connect(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             if !stage().may_dial(addr) {
-                // Otherwise the node would redial forever without simulated time advancing.
+                // Block this dial. Otherwise the node would redial forever, and simulated time
+                // would not advance.
                 std::future::pending::<()>().await;
             }
             let dialled = TcpStream::connect(addr).await;
@@ -118,7 +119,7 @@ impl Simulation for Simulated {
     fn flush_latency(&self) -> Duration {
         let Some(node) = stage().current() else { return Duration::ZERO };
         let most = stage().machines[node].flush_ms.load(Ordering::Relaxed);
-        // The disk is occasionally busy.
+        // Make one flush in fifty much slower, to simulate a busy disk.
         let millis = if once_in(50) { 10 * most } else { below(most + 1) };
         stage().machines[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
         Duration::from_millis(millis)
@@ -131,10 +132,11 @@ impl Simulation for Simulated {
     fn end(&self, code: i32) {
         stage().note(|| format!("exits with {code}"));
         if let Some(node) = stage().current() {
-            let spot = &stage().machines[node];
-            spot.has_ended.store(true, Ordering::Relaxed);
-            if !spot.is_disk_bad.load(Ordering::Relaxed) {
-                stage().wrong(format!("node {node} exits with {code} on a healthy disk"));
+            let machine = &stage().machines[node];
+            machine.has_ended.store(true, Ordering::Relaxed);
+            if !machine.is_disk_bad.load(Ordering::Relaxed) {
+                stage()
+                    .record_violation(format!("node {node} exits with {code} on a healthy disk"));
             }
         }
     }
@@ -146,7 +148,7 @@ pub struct Watcher {
     pub prints_logs: bool,
 }
 
-/// The node that a span names.
+/// A visitor that extracts the node's index from a span.
 struct NodeName(usize);
 
 impl Visit for NodeName {
@@ -190,14 +192,14 @@ impl Subscriber for Watcher {
     fn record_follows_from(&self, _span: &Id, _follows: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut said = EventText::default();
-        event.record(&mut said);
+        let mut text_visitor = EventText::default();
+        event.record(&mut text_visitor);
         stage().print(&format!(
             "{:>9} {} {}{}",
             coffer_fate::now() / 1_000,
             stage().current().unwrap_or(NODES_MAX),
             event.metadata().level(),
-            said.text
+            text_visitor.text
         ));
     }
 

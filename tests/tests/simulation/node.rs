@@ -1,4 +1,5 @@
-//! The software of one machine: it starts the daemon on the disk, unlocks it, and runs a client.
+//! The code that runs on each simulated machine. It starts the daemon, unlocks it, and runs a
+//! client.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,27 +17,27 @@ use tokio::time::sleep;
 use crate::clients;
 use crate::stage::{below, lock, stage};
 
-/// How long the operator takes at most to unlock a manager, in milliseconds.
+/// The maximum time that the operator takes to unlock a manager, in milliseconds.
 pub const UNLOCK_MS: u64 = 200;
 
-/// The name of a node in the simulated network.
+/// Returns a node's hostname in the simulated network.
 pub fn host(node: usize) -> String {
     format!("m{node}")
 }
 
 /// Runs the node until the simulation crashes it.
 pub async fn live(node: usize) -> turmoil::Result {
-    let spot = &stage().machines[node];
-    if spot.is_away.load(Ordering::Relaxed) {
+    let machine = &stage().machines[node];
+    if machine.is_daemon_down.load(Ordering::Relaxed) {
         return std::future::pending().await;
     }
     match start(node).await {
         Ok(()) => clients::work(node).await,
-        Err(error) if spot.is_disk_bad.load(Ordering::Relaxed) => {
+        Err(error) if machine.is_disk_bad.load(Ordering::Relaxed) => {
             stage().note(|| format!("failed to start: {error}"));
-            spot.has_ended.store(true, Ordering::Relaxed);
+            machine.has_ended.store(true, Ordering::Relaxed);
         }
-        Err(error) => stage().wrong(format!("node {node} failed to start: {error}")),
+        Err(error) => stage().record_violation(format!("node {node} failed to start: {error}")),
     }
     std::future::pending().await
 }
@@ -112,8 +113,8 @@ fn config(node: usize) -> Config {
     }
 }
 
-/// Returns the `--manager-addr` values. Two machines can lose track of each other only if both have
-/// moved.
+/// Returns a node's `--manager-addr` values. They are needed only between machines that have both
+/// changed their address, because only those can lose track of each other.
 fn hints(node: usize) -> Vec<std::net::SocketAddr> {
     let has_moved = |node: usize| stage().machines[node].moves.load(Ordering::Relaxed) > 0;
     let others = stage().nodes().filter(|other| *other != node && has_moved(*other));

@@ -31,7 +31,7 @@ pub struct Operator {
     notes: Notes,
 }
 
-/// The operator's notes, shared between commands.
+/// The state that the operator shares between commands.
 #[derive(Clone, Default)]
 struct Notes(Rc<RefCell<NotesInner>>);
 
@@ -39,7 +39,8 @@ struct Notes(Rc<RefCell<NotesInner>>);
 struct NotesInner {
     /// For each node, how many promotions were requested, and how many of them succeeded.
     promotions: BTreeMap<NodeId, (u64, u64)>,
-    /// The machine of a manager that was told to leave, until its demotion is confirmed.
+    /// The machine of a manager that is running `swarm leave --force`. It stays set until the
+    /// manager's demotion is confirmed.
     leaver: Option<usize>,
 }
 
@@ -136,7 +137,7 @@ impl Operator {
         let ledger = lock(&stage().ledger);
         let is_steady = self.is_idle() && wanted.len() > 1 && ledger.sets() == [wanted].into();
         let is_spare = ledger.has_majority(&others);
-        let is_calm = !stage().is_troubled.load(Ordering::Relaxed)
+        let is_calm = !stage().has_active_fault.load(Ordering::Relaxed)
             && stage().lossy_until_ms.load(Ordering::Relaxed) <= now_ms()
             && ledger.sets().into_iter().flatten().all(|voter| {
                 let manager = ledger.machine_of(voter).and_then(|at| stage().manager(at));
@@ -150,11 +151,11 @@ impl Operator {
             if is_spare { Shell::interruptible(node) } else { Shell::uninterrupted(node) },
         );
         notes.0.borrow_mut().leaver = Some(node);
-        stage().needs_calm.store(!is_spare, Ordering::Relaxed);
+        stage().are_faults_paused.store(!is_spare, Ordering::Relaxed);
         Some(Box::pin(async move {
             let left = shell.leave(true).await;
-            stage().needs_calm.store(false, Ordering::Relaxed);
-            // The other managers may not know that this one has left.
+            stage().are_faults_paused.store(false, Ordering::Relaxed);
+            // Demote the node explicitly, because the other managers may not know that it has left.
             while any_shell().await.set_role(id, Role::Worker).await.is_err() {
                 pause(200).await;
             }
@@ -184,7 +185,8 @@ impl Notes {
             return Ok(());
         }
         if self.promotions(id).0 > finished {
-            // A promotion may take effect after the demotion. Only a removal is final.
+            // A pending promotion could still take effect after the demotion, so remove the node
+            // before wiping it.
             any_shell().await.remove(id).await?;
         }
         wipe(id);
@@ -198,7 +200,7 @@ impl Notes {
     }
 }
 
-/// Removes a worker. Its machine is wiped, leaves, or keeps running.
+/// Removes a worker. Its machine is then wiped, told to leave, or left running.
 async fn remove(shell: Shell, id: NodeId) -> Outcome {
     shell.remove(id).await?;
     match (below(3), stage().machine_of(id)) {

@@ -1,17 +1,18 @@
-//! Checks that the simulation (`docs/notes/simulation.md`) finds planted bugs. Each bug must make
-//! one of the first seeds fail for the expected reason, and that seed must pass without the bug.
+//! Checks that the simulation (`docs/notes/simulation.md`) finds deliberately planted bugs. Each
+//! bug must make one of the first seeds fail for the expected reason, and that seed must pass
+//! without the bug.
 
 use std::time::Instant;
 
 use crate::seeds::{self, child};
 
-/// The number of seeds to try for each bug. One seed in four hits the rarest bug.
+/// The number of seeds to try for each bug. About one seed in four triggers the rarest bug.
 const SEEDS: u64 = 24;
 
 /// A bug, a seed that found it quickly at the time of writing, and the messages that indicate it.
 type BugCase = (&'static str, u64, &'static [&'static str]);
 
-/// Bugs that every run looks for.
+/// Bugs that are always tested.
 const ALWAYS: [BugCase; 2] = [
     // openraft may notice the missing entries first, and stop that manager. Such a seed takes ten
     // times as long, because it times out waiting for all managers to make progress.
@@ -41,14 +42,14 @@ fn simulation_finds_planted_bugs() {
         let reason = "needs planted bugs, which release builds do not have";
         return coffer_tests::skipped(reason);
     }
-    let at_leisure = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &ON_REQUEST);
+    let optional_bugs = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &ON_REQUEST);
     let mut found_by = 0;
-    for (bug, first, words) in ALWAYS.iter().chain(at_leisure) {
+    for (bug, first, words) in ALWAYS.iter().chain(optional_bugs) {
         let start = Instant::now();
-        // A bug may also break a seed in another way, which does not count.
+        // Count a failure only if it has one of the expected messages.
         let shows_it = |seed| {
-            let said = child(seed, Some(bug)).err()?;
-            let line = said.lines().find(|line| words.iter().any(|one| line.contains(one)))?;
+            let output = child(seed, Some(bug)).err()?;
+            let line = output.lines().find(|line| words.iter().any(|one| line.contains(one)))?;
             Some((seed, line.to_owned()))
         };
         let found = (*first..=SEEDS).find_map(shows_it);
@@ -58,7 +59,8 @@ fn simulation_finds_planted_bugs() {
         println!("{bug}: found by seed {seed} after {took:.1?}: {line}");
         found_by = found_by.max(seed);
     }
-    // Another test already runs the first seeds without a bug.
+    // Check that the seed passes without a bug, unless `many_seeds_keep_every_invariant` already
+    // runs it.
     if found_by > seeds::SEEDS {
         assert_eq!(
             child(found_by, None).err(),

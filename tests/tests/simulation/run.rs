@@ -1,5 +1,5 @@
 //! One simulation run. A cluster is formed and subjected to commands and faults, and must then meet
-//! the availability contract and settle.
+//! the availability guarantee and reach a stable state.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use crate::{contract, disk, faults, node, order, settle, task, voters};
 const TICK: Duration = Duration::from_millis(4);
 /// How long forming a cluster may take.
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
-/// How long a settled cluster may take to serve every client. A connection that lost data in a
-/// partition is found dead within ten seconds, and another manager may wait for it.
+/// How long a stable cluster may take to serve every client. Detecting a connection that lost data
+/// in a partition takes up to ten seconds, and another manager may be waiting on that connection.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
-/// How long commands and faults last, unless `COFFER_SIM_SECONDS` says otherwise.
-const TROUBLE_SECS: u64 = 8;
+/// How long commands and faults are injected, unless `COFFER_SIM_SECONDS` overrides it.
+const FAULT_PHASE_SECS: u64 = 8;
 
 /// The result of a run.
 pub struct RunResult {
@@ -70,7 +70,7 @@ impl World<'_> {
         self.sim.step().expect("no node's software fails");
         voters::observe();
         self.operator.step();
-        faults::tend(self);
+        faults::handle_exits_and_requests(self);
     }
 
     /// Advances simulated time by `time`.
@@ -79,15 +79,15 @@ impl World<'_> {
     }
 
     /// Runs until the condition holds. Returns `false` on timeout.
-    pub fn until(&mut self, within: Duration, mut is_so: impl FnMut() -> bool) -> bool {
+    pub fn until(&mut self, within: Duration, mut condition: impl FnMut() -> bool) -> bool {
         let end = self.sim.elapsed() + within;
         while self.sim.elapsed() < end {
-            if is_so() {
+            if condition() {
                 return true;
             }
             self.step();
         }
-        is_so()
+        condition()
     }
 
     /// Runs the simulation until an operator task finishes. Returns `None` on timeout.
@@ -102,9 +102,9 @@ impl World<'_> {
 
     /// Records a failure unless the condition holds in time. Use this only while no fault is
     /// active.
-    pub fn must(&mut self, what: &str, within: Duration, is_so: impl FnMut() -> bool) {
-        if !self.until(within, is_so) {
-            stage().wrong(format!("timed out after {within:?} waiting until {what}"));
+    pub fn must(&mut self, what: &str, within: Duration, condition: impl FnMut() -> bool) {
+        if !self.until(within, condition) {
+            stage().record_violation(format!("timed out after {within:?} waiting until {what}"));
         }
     }
 }
@@ -136,8 +136,9 @@ fn invariant_states_are_equal() {
     for (node, state) in states.iter().enumerate().skip(1) {
         let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
         if let Some((one, other)) = differing {
-            stage()
-                .wrong(format!("manager {node} has {one:?}, but the first manager has {other:?}"));
+            stage().record_violation(format!(
+                "manager {node} has {one:?}, but the first manager has {other:?}"
+            ));
         }
     }
 }
@@ -151,11 +152,11 @@ fn shared(state: &str) -> impl Iterator<Item = &str> {
 
 /// Runs both history checkers.
 fn invariant_history_is_linearizable(calls: &[Call]) {
-    order::violations(calls).into_iter().take(10).for_each(|one| stage().wrong(one));
+    order::violations(calls).into_iter().take(10).for_each(|one| stage().record_violation(one));
     for key in 0..KEYS {
         let own: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
         if wgl::judge(&own) == Verdict::NotLinearizable {
-            stage().wrong(format!("key {key} is not linearizable"));
+            stage().record_violation(format!("key {key} is not linearizable"));
         }
     }
 }
@@ -184,12 +185,12 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     let is_sound = || lock(&stage().wrong).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
     if formed != Some(Ok(())) {
-        stage().wrong(format!("cannot form a cluster: {formed:?}"));
+        stage().record_violation(format!("cannot form a cluster: {formed:?}"));
     }
     is_sound()?;
     let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
-    let seconds =
-        seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
+    let seconds = seconds
+        .map_or(FAULT_PHASE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
     stage().has_clients.store(true, Ordering::Relaxed);
     world.operator.is_active = true;
     faults::inject_faults(world, Duration::from_secs(seconds));
@@ -197,7 +198,8 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     is_sound()?;
     contract::check(world);
     is_sound()?;
-    // Settling can take a long time, and the clients would add nothing new to the history.
+    // Pause the clients, because stabilizing can take a long time and they would add nothing useful
+    // to the history.
     stage().has_clients.store(false, Ordering::Relaxed);
     settle::check(world);
     is_sound()?;
@@ -229,7 +231,8 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
         manager.act(unknown).await.map(drop).map_err(node::chain)
     });
     if world.finish(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
-        stage().wrong(format!("follower {node} activated a data key that no manager has"));
+        stage()
+            .record_violation(format!("follower {node} activated a data key that no manager has"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs the seeds, each in its own process, one per CPU at a time.
+//! Runs each seed in its own process, with as many in parallel as there are CPUs.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use crate::run;
 
-/// How many seeds run unless `COFFER_SIM_SEEDS` says otherwise.
+/// The number of seeds to run, unless `COFFER_SIM_SEEDS` overrides it.
 pub(crate) const SEEDS: u64 = 6;
-/// The seed that is run twice.
-const TWICE: u64 = 20;
-/// A task that retries without sleeping stops simulated time, so the run would never end.
-const SPINS_AFTER: Duration = Duration::from_mins(15);
+/// The seed that is run twice to check determinism.
+const REPEATED_SEED: u64 = 20;
+/// The real-time limit for one seed. A task that retries without sleeping stops simulated time, so
+/// without a limit the run would never end.
+const SPIN_TIMEOUT: Duration = Duration::from_mins(15);
 
 #[test]
 fn one_seed() {
@@ -21,7 +22,7 @@ fn one_seed() {
     // Use a new thread, because the test's thread may already have drawn random numbers.
     let (done, result) = mpsc::channel();
     thread::spawn(move || done.send(run::run(seed)).ok());
-    let ended = result.recv_timeout(SPINS_AFTER).expect("the run neither panics nor spins");
+    let ended = result.recv_timeout(SPIN_TIMEOUT).expect("the run neither panics nor spins");
     let run::RunResult { digest, lines, simulated, calls, commands, wrong } = ended;
     println!(
         "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"
@@ -38,8 +39,8 @@ fn many_seeds_keep_every_invariant() {
     let turn = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end);
     let work = || {
         while let Some(seed) = turn() {
-            if let Err(said) = child(seed, None).map(|said| println!("{said}")) {
-                println!("seed {seed} FAILED:\n{said}");
+            if let Err(output) = child(seed, None).map(|output| println!("{output}")) {
+                println!("seed {seed} FAILED:\n{output}");
                 failed.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
             }
         }
@@ -64,8 +65,8 @@ fn many_seeds_keep_every_invariant() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let (one, other) = thread::scope(|scope| {
-        let one = scope.spawn(|| child(TWICE, None));
-        (one.join().expect("no panic"), child(TWICE, None))
+        let one = scope.spawn(|| child(REPEATED_SEED, None));
+        (one.join().expect("no panic"), child(REPEATED_SEED, None))
     });
     assert_eq!(one.expect("the seed passes"), other.expect("the seed passes"));
 }
@@ -93,12 +94,12 @@ pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
         .envs(bug.map(|bug| ("COFFER_PLANTED", bug)))
         .output()
         .expect("the test binary starts");
-    let said = String::from_utf8_lossy(&ran.stdout);
+    let output = String::from_utf8_lossy(&ran.stdout);
     // With a single CPU, the harness prints the test name first, on the same line.
     let head = format!("seed {seed}: ");
-    let line = said.lines().find_map(|line| line.split_once(&head));
+    let line = output.lines().find_map(|line| line.split_once(&head));
     match line.filter(|_| ran.status.success()) {
         Some((_, line)) => Ok(head + line),
-        None => Err(format!("{said}\n{}", String::from_utf8_lossy(&ran.stderr))),
+        None => Err(format!("{output}\n{}", String::from_utf8_lossy(&ran.stderr))),
     }
 }

@@ -1,6 +1,6 @@
-//! Checks that the cluster settles once every machine is running. Each node must reach its desired
-//! role, and every rotation must finish. The operator steps in only where the documentation says
-//! so.
+//! Checks that the cluster reaches a stable state once every machine is running. Each node must
+//! reach its desired role, and every rotation must finish. The operator intervenes only where the
+//! documentation requires it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,15 +17,16 @@ use crate::run::World;
 use crate::stage::{lock, now_ms, pick, stage};
 use crate::task::Outcome;
 
-/// How long settling may take, in milliseconds. A root rotation waits 30 s for a silent node.
+/// How long the cluster may take to stabilize, in milliseconds. A root rotation waits 30 s for an
+/// unresponsive node.
 const SETTLED_WITHIN_MS: u64 = 90_000;
 /// How long a node gets to discover its new role without help, in milliseconds.
 const HELP_AFTER_MS: u64 = 4_000;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the operator waits for one repair.
 const REPAIR_WITHIN: Duration = Duration::from_secs(10);
 
-/// Starts every machine, and requires that the cluster settles.
+/// Starts every machine, and checks that the cluster stabilizes.
 pub fn check(world: &mut World<'_>) {
     stage().note(|| "settling".to_owned());
     for node in stage().nodes() {
@@ -34,14 +35,14 @@ pub fn check(world: &mut World<'_>) {
     }
     let start_ms = now_ms();
     loop {
-        world.pass(LOOK_EVERY);
+        world.pass(POLL_INTERVAL);
         let mut open = unsettled();
         open.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
         if open.is_empty() {
             return;
         }
         if now_ms() > start_ms + SETTLED_WITHIN_MS {
-            return stage().wrong(format!("unsettled: {}", open.join("; ")));
+            return stage().record_violation(format!("unsettled: {}", open.join("; ")));
         }
         if world.operator.leaver().is_none() {
             world.finish(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
@@ -53,20 +54,20 @@ pub fn check(world: &mut World<'_>) {
 fn leader() -> Option<(usize, State, RaftStatus)> {
     let leads = stage().managers().into_iter().filter_map(|node| {
         let manager = stage().manager(node)?;
-        let (view, standing) = (manager.consensus().view(), manager.consensus().raft_status());
-        let is_current = standing.leader.is_some() && *manager.consensus().leads().borrow();
-        is_current.then(|| (node, State::clone(&view.state), standing))
+        let (view, raft) = (manager.consensus().view(), manager.consensus().raft_status());
+        let is_current = raft.leader.is_some() && *manager.consensus().leads().borrow();
+        is_current.then(|| (node, State::clone(&view.state), raft))
     });
-    leads.max_by_key(|(_, _, standing)| standing.term)
+    leads.max_by_key(|(_, _, raft)| raft.term)
 }
 
-/// Describes everything that has not settled yet.
+/// Returns a description of each change that has not finished yet.
 fn unsettled() -> Vec<String> {
-    let Some((_, state, standing)) = leader() else { return vec!["no leader".to_owned()] };
+    let Some((_, state, raft)) = leader() else { return vec!["no leader".to_owned()] };
     let mut open = Vec::new();
     for record in state.nodes() {
         let daemon = stage().machine_of(record.id).and_then(|node| stage().daemon(node));
-        if !daemon.is_some_and(|daemon| has_role(&daemon, record, &standing)) {
+        if !daemon.is_some_and(|daemon| has_role(&daemon, record, &raft)) {
             open.push(format!("{} is not a working {:?}", label(record.id), record.role));
         } else if state.is_to_renew(record) || record.seat.is_changing_key() {
             open.push(format!("{} has not renewed its keys", label(record.id)));
@@ -78,11 +79,8 @@ fn unsettled() -> Vec<String> {
     let is_starting = |node: &usize| stage().daemon(*node).is_none_or(|daemon| daemon.is_locked());
     open.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
     let checks = [
-        (standing.is_changing, "the voters are changing"),
-        (
-            standing.members.len() != state.managers().count(),
-            "Raft's members differ from the managers",
-        ),
+        (raft.is_changing, "the voters are changing"),
+        (raft.members.len() != state.managers().count(), "Raft's members differ from the managers"),
         (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
         (state.cluster().is_none_or(|one| one.roots.change.is_some()), "the root is rotating"),
     ];
@@ -109,15 +107,15 @@ fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
 
 /// Performs one repair that needs an operator.
 async fn repair(is_late: bool) -> Outcome {
-    let (at, state, standing) = leader().ok_or("no leader")?;
+    let (at, state, raft) = leader().ok_or("no leader")?;
     for node in stage().nodes() {
         let Some((id, daemon)) = lock(&stage().machines[node].id).zip(stage().daemon(node)) else {
             continue;
         };
-        let is_voter = standing.of_node(id.as_str()).is_some_and(|member| member.is_voter);
+        let is_voter = raft.of_node(id.as_str()).is_some_and(|member| member.is_voter);
         let must_leave = match state.node(id) {
-            None => standing.applied_index == standing.last_index,
-            Some(_) => is_late && !is_voter && is_stranded(&daemon, &state, &standing),
+            None => raft.applied_index == raft.last_index,
+            Some(_) => is_late && !is_voter && is_stranded(&daemon, &state, &raft),
         };
         if must_leave {
             return Shell::uninterrupted(node).leave(true).await;
@@ -128,11 +126,12 @@ async fn repair(is_late: bool) -> Outcome {
     }
     let alive = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
     if alive().all(|record| record.desired_role() == Role::Worker) {
-        // Their successors are gone, so one demotion has to be canceled.
+        // Every remaining manager is being demoted and their replacements are gone, so cancel one
+        // of the demotions.
         let kept = stage().manager(at).ok_or("no leader")?.node_id();
         return Shell::uninterrupted(at).set_role(kept, Role::Manager).await;
     }
-    // The machine has left, was wiped, or gave up joining.
+    // Remove a node whose machine has left, was wiped, or gave up joining.
     let gone = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
     let Some(gone) = pick(&gone.collect::<Vec<_>>()) else { return Ok(()) };
     if gone.role == Role::Manager {
@@ -142,7 +141,7 @@ async fn repair(is_late: bool) -> Outcome {
 }
 
 /// Returns whether a former manager has no session and still holds a manager's certificate. If the
-/// root was rotated since, the managers demand `node reenroll`.
+/// root CA has been rotated in the meantime, the managers require `node reenroll`.
 fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
     let is_waiting = daemon.worker().is_some_and(|worker| {
         let was_manager = worker.claim().is_ok_and(|claim| claim.role == leaf::Role::Manager);
@@ -167,11 +166,13 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     let Ok(manager) = daemon.manager() else { return false };
     let own = manager.membership();
     if !state.has_removed(own.node, own.raft_id) {
-        // A new manager was away while all the managers that it joined were replaced.
+        // A new manager is stranded if all the managers that it knew were replaced while it was
+        // offline.
         return manager.peers().iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
     }
-    // A manager that missed its demotion never erases its state on one peer's word. A peer that was
-    // demoted and promoted again is a new member with an unrelated peer key.
+    // A manager that missed its demotion erases its state only if at least two peers, forming a
+    // majority, confirm the demotion. A peer that was demoted and promoted again does not count,
+    // because it is a new member with an unrelated peer key.
     let members = manager.consensus().raft_status().members;
     let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
     let witnesses = others.clone().filter(|one| {

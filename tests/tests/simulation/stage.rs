@@ -1,4 +1,5 @@
-//! The state that all simulated nodes share: the running node, each node's disk and clock, and the trace.
+//! The state shared by all simulated nodes: the current node, each node's disk and clock, and the
+//! trace.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,7 +21,7 @@ use crate::voters::Ledger;
 pub const MANAGERS_MAX: usize = 5;
 /// The maximum number of machines: all managers plus one worker.
 pub const NODES_MAX: usize = MANAGERS_MAX + 1;
-/// The node port, until a node moves.
+/// The initial node port. A node changes its port to simulate a new address.
 pub const FIRST_PORT: u16 = 2377;
 /// The limit on dials from one node to another per simulated second. It allows 50 for each of the
 /// four kinds of connection, plus a few short-lived ones. An unreachable manager is retried after a
@@ -35,7 +36,7 @@ pub struct Machine {
     pub disk: Mutex<Disk>,
     /// The running daemon and its runtime.
     pub process: Mutex<Option<(Arc<Daemon>, Handle)>>,
-    /// The node that this machine's disk belongs to.
+    /// The ID of the node whose state is on this machine's disk.
     pub id: Mutex<Option<NodeId>>,
     /// How many times the daemon has moved to the next port.
     pub moves: AtomicU16,
@@ -44,7 +45,7 @@ pub struct Machine {
     /// Whether the daemon has exited on its own.
     pub has_ended: AtomicBool,
     /// Whether the machine is up without a running daemon.
-    pub is_away: AtomicBool,
+    pub is_daemon_down: AtomicBool,
     /// Whether the machine stays down until the faults end, and so becomes outdated.
     pub stays_down: AtomicBool,
     /// Whether a disk fault may prevent the daemon from starting.
@@ -56,7 +57,7 @@ pub struct Machine {
     /// How many times the machine's connections have been reset.
     pub resets: AtomicU64,
     /// The offset of the wall clock, in nanoseconds.
-    pub off: AtomicI64,
+    pub clock_skew: AtomicI64,
 }
 
 /// An operation on a machine that only the simulator can perform.
@@ -96,9 +97,9 @@ pub struct Stage {
     /// Whether clients are making calls.
     pub has_clients: AtomicBool,
     /// Whether a fault is still active.
-    pub is_troubled: AtomicBool,
-    /// Whether the next fault has to wait for the operator's command.
-    pub needs_calm: AtomicBool,
+    pub has_active_fault: AtomicBool,
+    /// Whether fault injection is paused until the operator's current command finishes.
+    pub are_faults_paused: AtomicBool,
     /// The time until which a connection may still be dead because of dropped packets.
     pub lossy_until_ms: AtomicU64,
     /// The current simulated second, and the number of dials in it by node and address.
@@ -131,11 +132,12 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Stage {
-    /// Sets the running node.
+    /// Sets the node that the simulator is currently executing, and applies its clock skew.
     pub fn enter(&self, node: Option<usize>) {
         self.current.store(node.unwrap_or(NO_NODE), Ordering::Relaxed);
-        let off = node.map_or(0, |node| self.machines[node].off.load(Ordering::Relaxed));
-        coffer_fate::set_clock_skew(off);
+        let clock_skew =
+            node.map_or(0, |node| self.machines[node].clock_skew.load(Ordering::Relaxed));
+        coffer_fate::set_clock_skew(clock_skew);
     }
 
     /// Sets the number of machines.
@@ -149,7 +151,7 @@ impl Stage {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Returns all machines.
+    /// Returns the indexes of all machines.
     pub fn nodes(&self) -> std::ops::Range<usize> {
         0..self.count()
     }
@@ -164,7 +166,7 @@ impl Stage {
         usize::try_from(below(self.count() as u64)).expect("the index fits in usize")
     }
 
-    /// Returns the running node.
+    /// Returns the node that the simulator is currently executing.
     pub fn current(&self) -> Option<usize> {
         Some(self.current.load(Ordering::Relaxed)).filter(|node| *node != NO_NODE)
     }
@@ -197,7 +199,7 @@ impl Stage {
     }
 
     /// Records an invariant violation.
-    pub fn wrong(&self, what: String) {
+    pub fn record_violation(&self, what: String) {
         self.note(|| format!("WRONG: {what}"));
         lock(&self.wrong).push(what);
     }
@@ -212,7 +214,7 @@ impl Stage {
         let count = dials.1.entry((self.current(), addr)).or_default();
         *count += 1;
         if *count == DIALS_MAX {
-            self.wrong(format!("{DIALS_MAX} dials to {addr} in second {second}"));
+            self.record_violation(format!("{DIALS_MAX} dials to {addr} in second {second}"));
         }
         *count < DIALS_MAX
     }
@@ -289,7 +291,8 @@ pub fn once_in(times: u64) -> bool {
 
 /// Returns a hash of the bytes, for the trace.
 pub fn digest_of(bytes: &[u8]) -> u32 {
-    // The data is sealed, so any difference changes its tag, which is at one of the two ends.
+    // Hash only the first and last bytes. The data is encrypted, so any difference changes the
+    // authentication tag, which is at one end or the other.
     let edge = bytes.len().min(32);
     let mut hasher = DefaultHasher::new();
     (&bytes[..edge], &bytes[bytes.len() - edge..]).hash(&mut hasher);

@@ -1,5 +1,5 @@
-//! The operator's tasks. They run outside all nodes and without a runtime: the world polls them
-//! after each step.
+//! The operator's tasks. They run outside all nodes and without a runtime: `World` polls them after
+//! each step.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use crate::stage::{lock, now_ms, stage};
 
-/// The result of a command, with the error as the operator reads it.
+/// The result of a command. An error is the message that the operator would see.
 pub type Outcome<T = ()> = Result<T, String>;
 
 /// Polls a task once.
@@ -23,8 +23,8 @@ pub fn poll<T>(task: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Option<T> 
 }
 
 /// Waits for a condition.
-pub async fn until(mut is_so: impl FnMut() -> bool) {
-    poll_fn(|_| if is_so() { Poll::Ready(()) } else { Poll::Pending }).await;
+pub async fn until(mut condition: impl FnMut() -> bool) {
+    poll_fn(|_| if condition() { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
 /// Waits for simulated time to pass.
@@ -43,8 +43,8 @@ where
     Ok(runtime.spawn(work(daemon)))
 }
 
-/// Calls a node's daemon, and waits for at most `limit_ms`. An abandoned call continues, as it does
-/// behind the daemon's API when its client exits.
+/// Calls a node's daemon, and waits for at most `limit_ms`. A call that times out keeps running, as
+/// it does in the real daemon when the client exits.
 pub async fn call<T, F>(
     node: usize,
     limit_ms: u64,

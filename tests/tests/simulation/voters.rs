@@ -6,36 +6,37 @@ use coffer_raft::{MemberStatus, RaftStatus};
 
 use crate::stage::{NODES_MAX, lock, stage};
 
-/// Raft IDs that decide by majority.
+/// The Raft IDs of a set of voters, a majority of which forms a quorum.
 type VoterSet = BTreeSet<u64>;
 
-/// A record of the memberships that any log has held.
+/// A record of the Raft memberships seen in any manager's log.
 #[derive(Default)]
 pub struct Ledger {
     /// The highest index that any manager has applied.
     applied: u64,
     /// The newest membership known to be committed, and every later one, each with its log index.
     memberships: BTreeSet<(u64, Vec<VoterSet>)>,
-    /// The machine of each Raft ID, and the number of its cluster directory there.
+    /// For each Raft ID, its machine and the number of its cluster directory on that machine.
     places: BTreeMap<u64, (usize, Option<u64>)>,
-    /// The end of each machine's log when it last ran.
+    /// The last log index of each machine when it was last running.
     last_indexes: [u64; NODES_MAX],
     changes: u64,
 }
 
 impl Ledger {
-    fn record(&mut self, node: usize, standing: &RaftStatus) {
-        self.last_indexes[node] = standing.last_index;
-        let index = standing.membership_index;
-        let is_applied = index <= standing.applied_index;
-        let is_newest = standing.applied_index >= self.applied;
+    fn record(&mut self, node: usize, raft: &RaftStatus) {
+        self.last_indexes[node] = raft.last_index;
+        let index = raft.membership_index;
+        let is_applied = index <= raft.applied_index;
+        let is_newest = raft.applied_index >= self.applied;
         if index <= self.applied && !(is_applied && is_newest) {
             return;
         }
-        let membership = (index, voter_sets(standing));
+        let membership = (index, voter_sets(raft));
         if is_applied {
-            // Anything else up to here was superseded, or overwritten by another leader.
-            self.applied = standing.applied_index;
+            // Drop all other memberships up to this index. They were superseded, or overwritten by
+            // another leader.
+            self.applied = raft.applied_index;
             self.memberships.retain(|other| other.0 > self.applied || *other == membership);
         }
         if !self.memberships.contains(&membership) {
@@ -50,7 +51,7 @@ impl Ledger {
         self.changes
     }
 
-    /// Returns where a machine's log ended when it last ran.
+    /// Returns a machine's last log index when it was last running.
     pub fn last_index(&self, node: usize) -> u64 {
         self.last_indexes[node]
     }
@@ -74,13 +75,14 @@ impl Ledger {
     }
 }
 
-/// Returns the voters before and after the change that is under way.
-fn voter_sets(standing: &RaftStatus) -> Vec<VoterSet> {
+/// Returns the voter sets before and after any membership change in progress.
+fn voter_sets(raft: &RaftStatus) -> Vec<VoterSet> {
     let without = |is_out: fn(&MemberStatus) -> bool| {
-        let voters = standing.members.iter().filter(|member| member.is_voter && !is_out(member));
+        let voters = raft.members.iter().filter(|member| member.is_voter && !is_out(member));
         voters.map(|member| member.raft_id).collect()
     };
-    let mut sets = vec![without(|member| member.is_coming), without(|member| member.is_going)];
+    let mut sets =
+        vec![without(|member| member.is_gaining_vote), without(|member| member.is_losing_vote)];
     sets.dedup();
     sets
 }
@@ -89,18 +91,18 @@ fn voter_sets(standing: &RaftStatus) -> Vec<VoterSet> {
 pub fn observe() {
     let mut ledger = lock(&stage().ledger);
     for node in stage().nodes() {
-        let spot = &stage().machines[node];
-        let folder = lock(&spot.disk).cluster();
+        let machine = &stage().machines[node];
+        let folder = lock(&machine.disk).cluster();
         if folder.is_none() {
-            *lock(&spot.id) = None;
+            *lock(&machine.id) = None;
         }
         let Some(daemon) = stage().daemon(node) else { continue };
         if let Ok(manager) = daemon.manager() {
-            *lock(&spot.id) = Some(manager.node_id());
+            *lock(&machine.id) = Some(manager.node_id());
             ledger.places.entry(manager.membership().raft_id).or_insert((node, folder));
             ledger.record(node, &manager.consensus().raft_status());
         } else if let Some(worker) = daemon.worker() {
-            *lock(&spot.id) = Some(worker.node_id());
+            *lock(&machine.id) = Some(worker.node_id());
         }
     }
 }

@@ -28,7 +28,7 @@ const EDGES: &[&str] = &[
     "vault/src/api/",
 ];
 
-/// These tests are exempt, because they have to mention what they search for.
+/// The structure tests are exempt, because they must contain the strings that they search for.
 const RULES: &[&str] = &["tests/tests/structure/"];
 
 /// Returns the lines outside `places` that match `is_named`.
@@ -90,7 +90,7 @@ fn each_program_reads_the_clock_in_one_place() {
 }
 
 #[test]
-fn randomness_is_drawn_in_one_place() {
+fn each_program_generates_randomness_in_one_place() {
     let call = ["SystemRandom", "new"].join("::");
     let places = ["vault/os/src/entropy.rs", "ctl/src/random.rs"];
     let drawn = named_by_product_outside(&places, |line| line.contains(&call));
@@ -98,7 +98,7 @@ fn randomness_is_drawn_in_one_place() {
 }
 
 #[test]
-fn nix_is_used_only_where_rustix_has_no_call() {
+fn nix_is_used_only_for_calls_that_rustix_lacks() {
     let allowed = ["vault/os/src/address.rs", "vault/agent/src/volumes/observer.rs"];
     let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
     let named = named.into_iter().filter(|line| !line.contains("unix::"));

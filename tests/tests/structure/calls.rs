@@ -26,7 +26,7 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const DESCRIBED: [&str; 8] = [
+const PROTO_FILES: [&str; 8] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
@@ -40,7 +40,7 @@ const DESCRIBED: [&str; 8] = [
 // Case 8.
 #[test]
 fn permission_table_lists_every_rpc() {
-    let described: BTreeSet<_> = DESCRIBED.iter().flat_map(|file| paths(&read(file))).collect();
+    let described: BTreeSet<_> = PROTO_FILES.iter().flat_map(|file| paths(&read(file))).collect();
     assert!(described.len() > 40, "too few RPCs were found");
     let known: BTreeSet<String> = CALLS.iter().map(|(_, _, path, _)| (*path).to_owned()).collect();
     assert_eq!(described, known);
@@ -50,7 +50,7 @@ fn permission_table_lists_every_rpc() {
 // Case 8.
 #[test]
 fn every_served_service_has_a_listed_proto_file() {
-    let described = DESCRIBED.map(read).concat().to_lowercase();
+    let described = PROTO_FILES.map(read).concat().to_lowercase();
     let between = |text: &str, before: &str, after: &str| -> BTreeSet<String> {
         let parts = text.split(before).skip(1);
         parts.filter_map(|part| Some(part.split(after).next()?.to_lowercase())).collect()

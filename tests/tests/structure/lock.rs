@@ -12,7 +12,7 @@ use crate::tree::{assert_none, read};
 const UNWANTED: &[&str] = &["aws-lc-rs", "aws-lc-sys", "native-tls", "openssl", "openssl-sys"];
 
 /// Crates that are built in more than one version, with the reason. Stale entries fail the test.
-const TWICE: &[(&str, &str)] = &[
+const ALLOWED_DUPLICATES: &[(&str, &str)] = &[
     ("aead", "age uses the previous generation of cipher crates"),
     ("base64", "tonic and rcgen's PEM writer are one version apart"),
     ("block-buffer", "openraft's quorum-set uses an older version than our cipher"),
@@ -128,7 +128,7 @@ fn duplicate_crate_versions_have_a_reason() {
         versions.entry(name).or_default().push(version);
     }
     versions.retain(|_, versions| versions.len() > 1);
-    let reasoned: Vec<&str> = TWICE.iter().map(|(name, _)| *name).collect();
+    let reasoned: Vec<&str> = ALLOWED_DUPLICATES.iter().map(|(name, _)| *name).collect();
     let new = versions.iter().filter(|(name, _)| !reasoned.contains(*name));
     let mut wrong: Vec<String> = new.map(|(name, them)| format!("{name}: {them:?}")).collect();
     let gone = reasoned.iter().filter(|name| !versions.contains_key(*name));
@@ -136,7 +136,10 @@ fn duplicate_crate_versions_have_a_reason() {
         gone.map(|name| format!("{name} is no longer duplicated; remove it from the list")),
     );
     assert_none("crates in more than one version", wrong);
-    assert!(TWICE.iter().all(|(_, reason)| reason.len() > 10), "every entry needs a reason");
+    assert!(
+        ALLOWED_DUPLICATES.iter().all(|(_, reason)| reason.len() > 10),
+        "every entry needs a reason"
+    );
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn source_is_ascii() {
 
 #[test]
 fn todos_cite_an_issue() {
-    // Split in two so that the test does not flag this line.
+    // The word is split in two so that the test does not flag this line.
     let word = concat!("TO", "DO");
     let mut loose = Vec::new();
     for file in rust_files() {

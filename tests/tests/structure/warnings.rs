@@ -35,7 +35,8 @@ fn every_alert_has_a_row() {
     assert_eq!(alerts, rows);
 }
 
-/// The doctor often builds a message before it creates the finding, so this test compares counts.
+/// `coffer doctor` often builds a message before it creates the finding, so this test compares only
+/// the number of findings and rows.
 #[test]
 fn every_doctor_finding_has_a_row() {
     let source = read("ctl/src/commands/doctor/judge.rs");
@@ -51,8 +52,9 @@ fn every_doctor_finding_has_a_row() {
 #[test]
 fn every_warning_row_names_an_existing_test() {
     let files = rust_files();
-    let named = WARNINGS.iter().map(|row| row.shown_by).chain(ALERTS.iter().map(|(_, test)| *test));
-    let named = named.chain(FINDINGS.iter().map(|row| row.shown_by));
+    let named =
+        WARNINGS.iter().map(|row| row.tested_by).chain(ALERTS.iter().map(|(_, test)| *test));
+    let named = named.chain(FINDINGS.iter().map(|row| row.tested_by));
     let is_there = |test: &str| {
         let head = format!("fn {test}()");
         files.iter().any(|file| file.text.contains(&head))

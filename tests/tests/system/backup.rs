@@ -87,14 +87,14 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let backup = text(&backup);
 
     let other = new.start();
-    let said = shown(&new, &["backup", "verify", "-i", &key, &backup]);
-    assert!(said.contains("Holds       1 secret, 1 config, 1 service, 1 node"), "{said}");
-    assert!(said.contains("intact; 6 values decrypted"), "{said}");
+    let output = shown(&new, &["backup", "verify", "-i", &key, &backup]);
+    assert!(output.contains("Holds       1 secret, 1 config, 1 service, 1 node"), "{output}");
+    assert!(output.contains("intact; 6 values decrypted"), "{output}");
     let json = shown(&new, &["backup", "inspect", "--format", "json", "-i", &key, &backup]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["RecoveryEpoch"], &json["Secrets"]), (&1.into(), &1.into()), "{json}");
-    let said = shown(&new, &["backup", "restore", "-i", &key, &backup]);
-    assert!(said.contains("Swarm restored") && said.contains("1 secret, 1 config"), "{said}");
+    let output = shown(&new, &["backup", "restore", "-i", &key, &backup]);
+    assert!(output.contains("Swarm restored") && output.contains("1 secret, 1 config"), "{output}");
 
     assert_eq!(shown(&new, &["config", "inspect", "motd"]), config);
     assert_eq!(shown(&new, &versions), secret);
@@ -162,19 +162,19 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     for (what, bytes) in cases {
         let path = file(&new, "damaged.age", &bytes);
         for verb in ["verify", "restore"] {
-            let said = refusal(&new, verb, &key, &path);
-            assert!(said.contains(REFUSED), "{what}: {verb}: {said}");
+            let output = refusal(&new, verb, &key, &path);
+            assert!(output.contains(REFUSED), "{what}: {verb}: {output}");
         }
     }
-    let said = refusal(&new, "restore", &other_key, &text(&backup));
-    assert!(said.contains("wrong identity or passphrase"), "{said}");
+    let output = refusal(&new, "restore", &other_key, &text(&backup));
+    assert!(output.contains("wrong identity or passphrase"), "{output}");
     assert_eq!(everything(&new.state_dir()), before, "nothing was touched");
     let info = new.coffer(&["node", "ls"]);
     assert!(info.stderr.contains("not a swarm manager"), "{info:?}");
 
     // Restoring into an existing cluster also fails. The empty node still accepts a valid backup.
-    let said = refusal(&old, "restore", &key, &text(&backup));
-    assert!(said.contains("already part of a swarm"), "{said}");
+    let output = refusal(&old, "restore", &key, &text(&backup));
+    assert!(output.contains("already part of a swarm"), "{output}");
     assert_eq!(old.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
     new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).assert_ok();
     assert_eq!(new.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
@@ -188,8 +188,8 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let Some(new) = Node::for_test() else { return };
     let (one, two) = (first.start_cluster(), second.start());
     let joining = |node: &Node| {
-        let said = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
-        let line = said.lines().find(|line| line.contains("swarm join --token")).unwrap();
+        let output = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
+        let line = output.lines().find(|line| line.contains("swarm join --token")).unwrap();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         (words[words.len() - 2].clone(), words[words.len() - 1].clone())
     };
@@ -199,15 +199,15 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     // A follower's backup includes every write that any manager has acknowledged.
     let pass = file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
-    let said = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).assert_ok();
-    assert!(said.contains("1 secret,") && said.contains("2 nodes"), "{said}");
+    let output = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).assert_ok();
+    assert!(output.contains("1 secret,") && output.contains("2 nodes"), "{output}");
     let three = new.start();
     let wrong = file(&new, "wrong.txt", b"another passphrase\n");
     let run = new.coffer(&["backup", "verify", "--passphrase-file", &wrong, &path]);
     assert!(run.stderr.contains("wrong identity or passphrase"), "{run:?}");
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
-    let said = refusal(&new, "verify", &key, &path);
-    assert!(said.contains("encrypted with a passphrase"), "{said}");
+    let output = refusal(&new, "verify", &key, &path);
+    assert!(output.contains("encrypted with a passphrase"), "{output}");
     new.coffer(&["backup", "restore", "--passphrase-file", &pass, &path]).assert_ok();
 
     // The old cluster keeps running. Neither cluster knows about the other.
@@ -238,8 +238,8 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     assert!(made.stderr.contains(&key), "{made:?}");
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     node.coffer(&["backup", "save", "-r", made.stdout.trim_end(), &backup]).assert_ok();
-    let said = node.coffer(&["backup", "verify", "-i", &key, &backup]).assert_ok();
-    assert!(said.contains("Verified    intact"), "{said}");
+    let output = node.coffer(&["backup", "verify", "-i", &key, &backup]).assert_ok();
+    assert!(output.contains("Verified    intact"), "{output}");
     node.coffer(&["backup", "keygen", &key])
         .refused(&format!("{key} already exists; nothing was saved"));
     // When the private key goes to stdout, the public key goes to stderr.

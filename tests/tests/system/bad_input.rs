@@ -106,7 +106,7 @@ fn unreadable_file_errors_name_the_file() {
         .refused("error reading from no-such-file: open no-such-file: no such file or directory");
     let folder = node.scratch().folder().display().to_string();
     create(&folder).refused(&format!("error reading from {folder}: read {folder}: is a directory"));
-    let none = "secret file is required: name one, or '-' for standard input";
+    let none = "secret file is required: pass a file name, or '-' for standard input";
     node.coffer(&["secret", "create", "value"]).refused(none);
     // The argument after the name is always a file, never the value.
     create("the value itself").refused(
@@ -234,7 +234,7 @@ fn init_with_invalid_address_creates_no_cluster() {
             "host",
             "advertise address must be an IP address or a network interface of this machine, with an optional port, not \"host\"",
         ),
-        ("0.0.0.0", "advertise address must be one that others can reach, not \"0.0.0.0\""),
+        ("0.0.0.0", "advertise address must be reachable by other nodes, not \"0.0.0.0\""),
     ] {
         node.coffer(&["swarm", "init", "--advertise-addr", address]).refused_by_daemon(text);
     }
@@ -258,7 +258,7 @@ fn unprivileged_user_is_denied_with_a_hint() {
             Run::of(node.coffer_at(&coffer, args).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"");
         run.refused(&format!(
             "cannot reach cofferd at unix://{}: permission denied; run this as root, or join the \
-             group coffer and log in again",
+             'coffer' group and log in again",
             node.socket().display()
         ));
     }

@@ -58,7 +58,7 @@ fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
     let daemon = start_with_trace_logs(node, format);
     node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("by-stdin", markers[0].text().as_bytes());
-    // The user's own copy goes in a separate directory, which is not searched.
+    // Put the input file in a separate directory, which is not searched for leaks.
     let own = Scratch::new();
     let file = own.file("value", markers[1].text().as_bytes()).display().to_string();
     node.coffer(&["secret", "create", "by-file", &file]).word();
@@ -110,7 +110,8 @@ fn leak_search_finds_every_encoding() {
     let scratch = Scratch::new();
     let marker = Marker::new();
     for (count, form) in marker.forms().iter().enumerate() {
-        // Place the marker after zeros and across a block boundary, as in a log file.
+        // Place the marker after a run of zeros and across a block boundary, as it might be in a
+        // log file.
         let mut content = vec![0; 3 * 4096 - 7 + count];
         content.extend_from_slice(form);
         content.extend_from_slice(&[0; 9000]);

@@ -1,6 +1,6 @@
-//! Checks that storage keeps what it acknowledged, despite a power loss at any operation,
-//! corruption at any byte, and failing calls. The tests use an in-memory disk that models what a
-//! real one may lose.
+//! Checks that the storage layer keeps all acknowledged writes despite power loss at any operation,
+//! corruption at any byte, and failing system calls. The tests use an in-memory disk that models
+//! what a real disk may lose.
 
 mod atomic_replace;
 mod damage;

@@ -42,8 +42,8 @@ const UNPRIVILEGED_UID: u32 = 61_241;
 fn secret_lifecycle_survives_a_daemon_kill() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
-    let said = node.coffer(&["swarm", "init"]).assert_ok();
-    assert!(said.starts_with("Swarm initialized: current node ("), "{said}");
+    let output = node.coffer(&["swarm", "init"]).assert_ok();
+    assert!(output.starts_with("Swarm initialized: current node ("), "{output}");
     let ids = create_two_secrets(&node);
     list_secrets(&node, &ids);
     daemon.kill();
@@ -90,9 +90,9 @@ fn read_secrets_in_task(node: &Node) {
     // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
     let create = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
-    let said = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
-    assert!(said.contains("overall progress: 1 out of 1 tasks"), "{said}");
-    assert!(said.trim_end().ends_with("converged"), "{said}");
+    let output = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
+    assert!(output.contains("overall progress: 1 out of 1 tasks"), "{output}");
+    assert!(output.trim_end().ends_with("converged"), "{output}");
     let (out, err) = node.logs_with("web", "done");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
@@ -147,8 +147,8 @@ fn daemon_flags_can_be_set_in_the_environment() {
     command.env("COFFERD_LOG_FORMAT", "json").env("COFFERD_LOG_LEVEL", "debug");
     command.env("COFFERD_ROOTLESS", if coffer_tests::node::is_root() { "false" } else { "true" });
     let daemon = Daemon::start(&node, command);
-    let said = node.coffer(&["swarm", "init"]).assert_ok();
-    assert!(said.contains(" 192.0.2.1:2377\n"), "{said}");
+    let output = node.coffer(&["swarm", "init"]).assert_ok();
+    assert!(output.contains(" 192.0.2.1:2377\n"), "{output}");
     let log = daemon.log();
     // The last line may be incomplete.
     let (lines, _) = log.rsplit_once('\n').unwrap();

@@ -28,8 +28,8 @@ fn manager(engine: &Engine) -> Option<Node> {
 }
 
 fn inspect(by: &Node, id: &str) -> Value {
-    let said = by.coffer(&["node", "inspect", id]).assert_ok();
-    let all: Value = serde_json::from_str(&said).expect("the output is valid JSON");
+    let output = by.coffer(&["node", "inspect", id]).assert_ok();
+    let all: Value = serde_json::from_str(&output).expect("the output is valid JSON");
     all[0].clone()
 }
 
@@ -123,7 +123,7 @@ const READER: &str = "echo reads $(cat /run/secrets/pw) $(cat /etc/conf) $(cat /
     while :; do sleep 0.1; done";
 
 #[test]
-fn engine_runs_services_and_rotates_by_replacing_tasks() {
+fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(image) = engine.image() else { return };
     let Some(node) = manager(&engine) else { return };

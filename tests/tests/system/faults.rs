@@ -49,8 +49,8 @@ fn faketime_shifts_a_single_process_clock() {
     coffer_tests::faketime::step(&node, -3_600);
     let seconds = |environment: Vec<(String, String)>| {
         let mut date = std::process::Command::new("date");
-        let said = date.arg("+%s").envs(environment).output().expect("date is installed").stdout;
-        String::from_utf8_lossy(&said).trim().parse::<i64>().expect("date prints a number")
+        let output = date.arg("+%s").envs(environment).output().expect("date is installed").stdout;
+        String::from_utf8_lossy(&output).trim().parse::<i64>().expect("date prints a number")
     };
     let away = seconds(Vec::new()) - seconds(environment);
     assert!((3_590..3_610).contains(&away), "{away} s");

@@ -131,7 +131,7 @@ fn fill(node: &Node, folder: &Path) {
     say(&["secret", "create", "large", "-"], &[b'v'; 60_000]);
     let service = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
     say(&[&service[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
-    // This also writes a snapshot.
+    // Rotating the data key also writes a snapshot.
     say(&["swarm", "rotate-keys"], b"");
     daemon.stop();
     let daemon = node.start();

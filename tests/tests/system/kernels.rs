@@ -1,4 +1,4 @@
-//! Delivery of secrets on the kernels of long-term-support distributions (`tests/vm/run`).
+//! Tests secret delivery on the kernels of long-term-support distributions, using `tests/vm/run`.
 
 use std::fs;
 use std::process::Command;
@@ -25,7 +25,7 @@ fn secrets_are_delivered_on_linux_6_1() {
         .env("COFFER_VM_CACHE", binaries::folder())
         .arg("6.1")
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "kernels::opens_are_checked_through_rotation_and_takeover"])
+        .args(["--exact", "kernels::opens_are_authorized_across_rotation_and_daemon_restart"])
         .output()
         .unwrap();
     if output.status.code() == Some(UNAVAILABLE) {
@@ -38,7 +38,7 @@ fn secrets_are_delivered_on_linux_6_1() {
 }
 
 #[test]
-fn opens_are_checked_through_rotation_and_takeover() {
+fn opens_are_authorized_across_rotation_and_daemon_restart() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
         return coffer_tests::skipped("needs root and /dev/fuse");

@@ -20,9 +20,9 @@ const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can 
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
-fn key_in(said: &str) -> String {
-    let line = said.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
-    format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {said:?}")))
+fn key_in(printed: &str) -> String {
+    let line = printed.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
+    format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {printed:?}")))
 }
 
 /// Enables autolock and returns the key. Any notes from the daemon go to stderr.
@@ -99,7 +99,8 @@ fn docker_update(node: &Node, query: &str) -> String {
 /// standard error.
 #[track_caller]
 pub(crate) fn run_unread(node: &Node, args: &[&str]) -> String {
-    // Unlike a closed pipe, this cannot be kept open by a process that another test is starting.
+    // Use a socket that is shut down for reading. A closed pipe would be unreliable, because a
+    // process that another test is starting could inherit its read end.
     let (reader, writer) = UnixStream::pair().unwrap();
     reader.shutdown(std::net::Shutdown::Read).unwrap();
     let output =

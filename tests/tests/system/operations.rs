@@ -1,8 +1,9 @@
-//! Random operator commands and faults against real nodes, while clients write.
+//! Runs random operator commands and faults against real nodes while clients write.
 //!
 //! A run is a series of episodes. Each has a few bursts of commands and faults. After a burst,
-//! `status` must not exit with 0 where no majority runs, and any majority must accept a write in
-//! time. After an episode, every node must settle in its role and hold every acknowledged write.
+//! `status` must fail if no majority is running, and any running majority must accept a write in
+//! time. After an episode, every node must reach its assigned role, and every manager must have all
+//! acknowledged writes.
 //!
 //! `.ci/long operations` runs 1,000 commands and 1,000 faults. `COFFER_OPERATIONS` sets that
 //! number and `COFFER_SEED` the random choices; timing still differs from run to run.
@@ -31,12 +32,13 @@ const NODES: usize = 5;
 /// The number of commands, and of faults, in a CI run.
 const SHORT_RUN: usize = 20;
 /// The time in which a running majority must accept a write.
-const CONTRACT: Duration = Duration::from_secs(10);
-/// Added to `CONTRACT` for debug builds on a busy machine. Writes that need it are counted.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Extra time on top of `WRITE_TIMEOUT`, for debug builds on a busy machine. The summary counts the
+/// writes that need it.
 const ALLOWANCE: Duration = Duration::from_secs(20);
 
 #[test]
-fn a_running_majority_serves_through_random_operations() {
+fn majority_accepts_writes_during_random_commands_and_faults() {
     if !coffer_tests::node::is_root() {
         return coffer_tests::skipped("needs root to reset another process's connections");
     }
@@ -64,19 +66,21 @@ struct Cluster<'a> {
     writes: &'a Writes,
     random: SeededRng,
     journal: Journal,
-    /// Collects the output of autolock commands. A restart may need a key before they exit.
+    /// A file that collects the output of autolock commands. A restart may need an unlock key
+    /// before the command that printed it has exited.
     printed_keys: PathBuf,
     episode: Episode,
 }
 
-/// What has happened since the cluster last settled.
+/// The changes made since the cluster was last stable.
 #[derive(Default)]
 struct Episode {
-    /// The IDs and addresses of the managers at the start.
+    /// The IDs and addresses of the managers at the start of the episode.
     managers: Vec<(String, String)>,
     has_moved: bool,
     has_compromised_root: bool,
-    /// A manager may still be leaving. More faults could make it leave without a majority.
+    /// Whether a manager may still be leaving. Further faults could make it leave without a
+    /// majority.
     is_leaving: bool,
 }
 
@@ -106,7 +110,7 @@ impl<'a> Cluster<'a> {
             self.settle();
         }
         if self.random.below(4) == 0 {
-            self.keep_one_off_through_a_change();
+            self.keep_manager_offline_during_change();
         }
         for _ in 0..=self.random.below(3) {
             self.run_burst();
@@ -146,14 +150,14 @@ impl<'a> Cluster<'a> {
         let start = Instant::now();
         while !self.writes.has_succeeded_since(start) {
             assert!(
-                start.elapsed() < CONTRACT + ALLOWANCE,
+                start.elapsed() < WRITE_TIMEOUT + ALLOWANCE,
                 "a majority is running, but accepts no writes:\n{}",
                 self.describe()
             );
             thread::sleep(Duration::from_millis(10));
         }
         self.journal.measure("first write", start.elapsed());
-        if start.elapsed() > CONTRACT {
+        if start.elapsed() > WRITE_TIMEOUT {
             self.journal.count("check", "first write needed the allowance");
         }
     }
@@ -165,7 +169,7 @@ impl<'a> Cluster<'a> {
         let running = self.machines.iter().filter(|one| one.is_running());
         let calls: Vec<_> = running.map(|machine| machine.spawn(&["status"])).collect();
         for call in calls {
-            let run = call.finish(CONTRACT + ALLOWANCE);
+            let run = call.finish(WRITE_TIMEOUT + ALLOWANCE);
             assert!(matches!(run.code, Some(1 | 2)), "status without a majority: {run:?}");
             self.journal.count("check", "status without a majority");
         }

@@ -1,5 +1,5 @@
-//! Proves that the checks can fail, using bugs that are planted on purpose. Each bug must be found
-//! by its check in time, and the same binary must pass with no bug enabled
+//! Proves that the tests can detect bugs, by enabling bugs that were planted on purpose. Each bug
+//! must be found by its check in time, and the same binary must pass when no bug is enabled
 //! (`docs/notes/faults.md`).
 
 mod disks;
@@ -90,25 +90,25 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> V
 const FOUND_BY: [(&str, &str); 24] = [
     ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
     ("flush-error-forgiven", "nothing_is_acknowledged_after_a_failed_flush"),
-    ("vote-answered-before-stored", "unpersisted_vote_elects_no_leader"),
+    ("vote-answered-before-stored", "unpersisted_vote_cannot_elect_a_leader"),
     ("vote-forgotten-at-restart", "raft_vote_survives_a_restart"),
     ("stale-read-by-old-leader", "partitioned_manager_serves_no_stale_reads"),
     ("stale-read-by-follower", "partitioned_manager_serves_no_stale_reads"),
-    ("sealed-without-its-place", "values_sealed_by_an_older_version_still_open"),
+    ("sealed-without-its-place", "values_encrypted_by_an_older_version_still_decrypt"),
     ("snapshot-without-newest", "snapshot_preserves_all_objects"),
     ("retry-applied-twice", "retried_request_is_applied_once"),
     ("forwarded-caller-believed", "audit_names_the_manager_that_forwarded_a_call"),
     ("version-number-used-again", "no_version_number_is_used_twice"),
     ("damage-taken-for-torn-tail", "damaged_log_prevents_startup"),
-    ("epoch-lost-at-restart", "values_open_after_key_rotation_and_restart"),
+    ("epoch-lost-at-restart", "values_decrypt_after_key_rotation_and_restart"),
     ("removed-member-believed", "raft_calls_from_a_removed_manager_are_rejected"),
     ("demoted-member-believed", "raft_calls_from_a_demoted_manager_are_rejected"),
     ("name-not-looked-at", "duplicate_config_name_is_rejected"),
     ("apply-differs-by-node", "all_managers_have_identical_state"),
     ("grant-outlives-granter", "colluding_users_cannot_gain_new_rights"),
     ("use-of-new-grants-alone", "changing_a_service_requires_use_of_its_secrets"),
-    ("fold-forgotten", "right_is_explained_exactly_when_the_command_succeeds"),
-    ("rights-judged-at-the-door-alone", "right_revoked_before_apply_is_enforced"),
+    ("fold-forgotten", "access_explanations_agree_with_command_outcomes"),
+    ("rights-judged-at-the-door-alone", "command_fails_if_right_is_revoked_before_apply"),
     ("demoted-voter-shut-out", "simulation_finds_planted_bugs"),
     ("peer-key-used-too-early", "simulation_finds_planted_bugs"),
     ("desired-role-taken-for-actual", "simulation_finds_planted_bugs"),
@@ -122,7 +122,7 @@ fn every_planted_bug_has_a_documented_check() {
     let notes = std::fs::read_to_string(notes).expect("docs/notes/faults.md exists");
     for (bug, check) in FOUND_BY {
         let row = notes.lines().find(|line| line.contains(&format!("`{bug}`")));
-        let row = row.unwrap_or_else(|| panic!("docs/notes/faults.md leaves out {bug}"));
+        let row = row.unwrap_or_else(|| panic!("docs/notes/faults.md does not list {bug}"));
         assert!(row.contains(&format!("`{check}`")), "{row}");
     }
 }

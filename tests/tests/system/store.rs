@@ -14,19 +14,20 @@ fn lines(node: &Node, args: &[&str]) -> Vec<String> {
     node.coffer(args).assert_ok().lines().map(str::to_owned).collect()
 }
 
-/// Returns each version's number, holding services and task count, newest first.
+/// Returns each version's number, the services that hold it and their task count, newest first.
 fn holders_of(node: &Node, secret: &str) -> Vec<String> {
     lines(node, &["secret", "versions", "--format", "{{.Version}} {{.HeldBy}} {{.Tasks}}", secret])
 }
 
 /// Returns the number and labels of each version, newest first.
 fn versions_of(node: &Node, secret: &str) -> Vec<(String, String)> {
-    let said = node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", secret]);
+    let output =
+        node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", secret]);
     let pair = |line: &str| {
         let (number, labels) = line.split_once(' ').unwrap_or((line, ""));
         (number.to_owned(), labels.to_owned())
     };
-    said.assert_ok().lines().map(pair).collect()
+    output.assert_ok().lines().map(pair).collect()
 }
 
 fn pair(number: &str, labels: &str) -> (String, String) {
@@ -35,6 +36,6 @@ fn pair(number: &str, labels: &str) -> (String, String) {
 
 /// Returns the audit records, oldest first.
 fn audit(node: &Node) -> Vec<Value> {
-    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
-    said.lines().map(|line| serde_json::from_str(line).expect("a record is JSON")).collect()
+    let output = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
+    output.lines().map(|line| serde_json::from_str(line).expect("a record is JSON")).collect()
 }

@@ -37,7 +37,8 @@ pub struct AssignmentUpdate {
 /// The stream of this node's assignments from a manager.
 pub struct Assignments {
     stream: Streaming<swarmkit::AssignmentsMessage>,
-    /// The sequence marker that the next incremental message must apply to.
+    /// The sequence marker of the last message received. The next incremental message must refer to
+    /// it.
     reached: String,
 }
 
@@ -62,9 +63,9 @@ impl Assignments {
         for change in message.changes {
             let is_there = change.action() == AssignmentAction::Update;
             let (class, value) = match change.assignment.unwrap_or_default().item {
-                None => return Err(garbled()),
+                None => return Err(parse_error()),
                 Some(Item::Task(task)) => {
-                    let id = TaskId::parse(&task.id).map_err(|_| garbled())?;
+                    let id = TaskId::parse(&task.id).map_err(|_| parse_error())?;
                     let task = is_there.then(|| assignment_from(&task)).transpose()?;
                     given.tasks.push((id, task));
                     continue;
@@ -78,12 +79,12 @@ impl Assignments {
     }
 }
 
-fn garbled() -> Status {
+fn parse_error() -> Status {
     Status::internal("cannot parse the task assignments from the manager")
 }
 
 fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
-    let state = |number| TaskState::from_number(number).ok_or_else(garbled);
+    let state = |number| TaskState::from_number(number).ok_or_else(parse_error);
     let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
@@ -109,9 +110,9 @@ fn value_from(
     value: AssignedValue,
     is_there: bool,
 ) -> Result<(ValueKey, Option<Value>), Status> {
-    let (object, version) = value.id.split_once(".v").ok_or_else(garbled)?;
-    let object = ObjectId::parse(object).map_err(|_| garbled())?;
-    let version = version.parse().map_err(|_| garbled())?;
+    let (object, version) = value.id.split_once(".v").ok_or_else(parse_error)?;
+    let object = ObjectId::parse(object).map_err(|_| parse_error())?;
+    let version = version.parse().map_err(|_| parse_error())?;
     let key = ValueKey { class, object, version };
     if !is_there {
         return Ok((key, None));
@@ -142,7 +143,8 @@ impl Reporter {
         self.client.update_task_status(request).await.map(drop)
     }
 
-    /// Returns the volumes whose consumers this node may restart now.
+    /// Sends this node's volume report. Returns the volumes whose containers and systemd units this
+    /// node may restart now.
     pub(crate) async fn report_volumes(
         &mut self,
         report: &VolumeReport,

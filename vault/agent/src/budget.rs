@@ -1,6 +1,6 @@
 //! A single budget for all the memory that this daemon holds for tasks: their specs, values, files
 //! and output. The tasks' own processes are limited by `--tasks-memory` instead. This module also
-//! makes teams take turns on the agent's thread.
+//! shares the agent's thread fairly between teams.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -17,22 +17,26 @@ use super::logs::RING_BYTES;
 
 /// The output of finished tasks gets `1 / ENDED_SHARE` of the budget.
 const ENDED_SHARE: usize = 8;
-/// The services of one prefix may use at most `1 / PREFIX_SHARE` of the budget.
+/// Services that share a prefix (their team, or the first word of their name) may together use at
+/// most `1 / PREFIX_SHARE` of the budget.
 const PREFIX_SHARE: usize = 2;
-/// A specification is held by this daemon, its supervisor and the task's helpers, in several forms.
+/// The number of copies of a task's spec to charge for. This daemon, its supervisor and the task's
+/// helpers each hold the spec, in several forms.
 const SPEC_COPIES: usize = 8;
-/// The current and the previous version of a value, here and in the supervisor.
+/// The number of copies of a value to charge for. Both this daemon and the supervisor hold the
+/// current and the previous version.
 const VALUE_COPIES: usize = 4;
-/// The current and the previous revision of a file.
+/// The number of copies of a file to charge for: the current revision and the previous one.
 const FILE_COPIES: usize = 2;
-/// The fixed cost of a file: its file system nodes, or its minimum of one page.
+/// The fixed memory cost of a file. It covers the file's FUSE nodes, or the one page that an
+/// in-memory file uses at minimum.
 const FILE_OVERHEAD: usize = 4096;
 
-/// The number of tasks that a team may start concurrently. It rises to the number of cores on
-/// larger machines.
-const STARTS_LEAST: usize = 2;
+/// The number of tasks that a team may start concurrently. On a machine with more cores than this,
+/// the number of cores is used instead.
+const CONCURRENT_STARTS_MIN: usize = 2;
 
-/// The budget of one node. Clones share it.
+/// A node's memory budget for task data. Clones share the same budget.
 #[derive(Clone)]
 pub struct Budget {
     bytes: usize,
@@ -58,7 +62,7 @@ pub(super) struct Charge {
 /// The error for a task that does not fit in the budget.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the task needs {needed} KiB of this node's memory for its specification, files and output, and {free} KiB are free for services named {prefix}*: run fewer or smaller tasks, or raise cofferd's --task-data-memory"
+    "the task needs {needed} KiB of this node's memory for its specification, files and output, but only {free} KiB are free for services named {prefix}*: run fewer or smaller tasks, or raise cofferd's --task-data-memory"
 )]
 pub(super) struct OverBudget {
     needed: usize,
@@ -77,14 +81,17 @@ impl Budget {
         self.bytes / ENDED_SHARE
     }
 
-    /// Creates an empty charge for one of a team's tasks. If the service has no team, the first
-    /// word of its name is used instead.
+    /// Creates an empty charge for a task. The charge counts against the service's team or, if it
+    /// has no team, against the first word of the service's name.
     pub(super) fn open(&self, team: &str, service: &str) -> Charge {
         let word = || service.split(['-', '_', '.']).next().unwrap_or_default();
         let prefix = if team.is_empty() { word() } else { team }.to_ascii_lowercase();
         let queues = self.queues.of(prefix.clone(), || {
             let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-            Queues { turn: Semaphore::new(1), starts: Semaphore::new(cores.max(STARTS_LEAST)) }
+            Queues {
+                turn: Semaphore::new(1),
+                starts: Semaphore::new(cores.max(CONCURRENT_STARTS_MIN)),
+            }
         });
         Charge { budget: self.clone(), prefix, bytes: AtomicUsize::new(0), queues }
     }
@@ -148,11 +155,12 @@ pub(super) fn task_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
     RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES
 }
 
-/// Returns the memory cost of files. FUSE files share their value's bytes unless they are
-/// templates, while each of the in-memory `copies` has its own.
+/// Returns the memory cost of files. A FUSE file shares its value's bytes, unless it was rendered
+/// from a template. `copies` is the number of in-memory file systems that hold their own copy of
+/// each file.
 pub(super) fn files_cost<'a>(files: impl Iterator<Item = &'a File>, copies: usize) -> usize {
     let cost = |file: &File| {
-        let copies = copies + usize::from(file.blend != 0);
+        let copies = copies + usize::from(file.inputs_hash != 0);
         (FILE_OVERHEAD + file.content.len() * copies) * FILE_COPIES
     };
     files.map(cost).sum()

@@ -29,11 +29,12 @@ pub(super) fn filled(
     Ok(options)
 }
 
-/// Returns the container settings that come from the options rather than from the rest of the task.
+/// Converts a service's container options to Docker Engine settings. The runner adds the remaining
+/// settings, such as the image and the environment.
 pub(super) fn settings(options: &ContainerOptions) -> Value {
     // List every field, so that adding one causes a compile error here.
     let ContainerOptions {
-        // These are merged with the task's labels elsewhere.
+        // The container's labels are merged with the task's labels elsewhere.
         labels: _,
         mounts,
         network,
@@ -80,8 +81,8 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         ("ReadonlyRootfs", json!(is_read_only)),
         ("OomScoreAdj", json!(oom_score_adj)),
     ] {
-        let says_nothing = [json!(0), json!(false), json!([]), json!({}), Value::Null];
-        if !says_nothing.contains(&value) {
+        let defaults = [json!(0), json!(false), json!([]), json!({}), Value::Null];
+        if !defaults.contains(&value) {
             host.insert(name.to_owned(), value);
         }
     }

@@ -29,21 +29,23 @@ pub(super) struct Containers {
     pool: NetworkPool,
     /// The tasks that may have a container, with the names of their networks.
     claimed: Mutex<BTreeMap<TaskId, Vec<String>>>,
-    /// Held while bridges are created or removed, so that a sweep cannot remove one that a task has
-    /// just found.
+    /// Held while bridges are created or removed, so that the cleanup job cannot remove a bridge
+    /// that a task is about to use.
     bridges: tokio::sync::Mutex<()>,
     /// Notified when a task finishes or this value is dropped.
     ended: Arc<Notify>,
 }
 
-/// A guard that protects a task's container from the sweep until it is dropped.
+/// A guard that keeps a task's container from being removed as an orphan, until the guard is
+/// dropped.
 pub(super) struct ContainerClaim {
     all: Arc<Containers>,
     task: TaskId,
 }
 
 impl Containers {
-    /// Starts the background sweep. `held` lists the tasks inherited from a previous daemon.
+    /// Starts the background job that removes orphaned containers. `held` lists the tasks inherited
+    /// from a previous daemon, whose containers must be kept.
     pub(super) fn start(
         engine: Engine,
         node_id: String,
@@ -57,7 +59,7 @@ impl Containers {
         all
     }
 
-    /// Registers a task, so that its container and networks are not swept.
+    /// Registers a task, so that its container and networks are not removed as orphans.
     pub(super) fn claim(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> ContainerClaim {
         self.claimed.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
         ContainerClaim { all: Arc::clone(self), task }
@@ -103,7 +105,7 @@ pub(super) fn clear_staging_dirs(run_dir: &Path) {
         entry.file_name().as_encoded_bytes().starts_with(STAGING_PREFIX.as_bytes())
     };
     for way in entries.filter(is_staging).map(|entry| entry.path()) {
-        // The directory may have nothing mounted on it.
+        // Ignore errors, because the directory may have nothing mounted on it.
         rustix::mount::unmount(&way, UnmountFlags::DETACH).ok();
         if let Err(error) = fs::remove_dir(&way) {
             tracing::warn!(way = %way.display(), %error, "cannot remove a container's staging directory");
@@ -123,7 +125,7 @@ async fn sweep(all: Weak<Containers>) {
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);
                 if last_error != error {
-                    tracing::warn!(error, "cannot list containers");
+                    tracing::warn!(error, "cannot clean up orphaned containers and networks");
                     last_error = error;
                 }
                 sleep(RETRY_INTERVAL).await;

@@ -50,7 +50,7 @@ pub(super) enum ReplaceError {
     Memory(#[from] io::Error),
 }
 
-/// The state that all delivery methods share, including the log of opens and the supervisor
+/// The state that all delivery methods share, including the log of file opens and the supervisor
 /// connection.
 #[derive(Clone, Default)]
 pub struct DeliveryContext {
@@ -117,7 +117,7 @@ pub(super) enum FileBackend {
 
 /// A file system with the files of one task.
 pub(super) struct DedicatedFileSystem {
-    /// `None` only during drop.
+    /// The file system. This is `None` only while the value is being dropped.
     system: Option<FileSystem>,
     pub alone: ExclusiveOwner,
     pub key: [u8; 16],
@@ -147,12 +147,12 @@ impl Delivery {
         Ok(Self { shared, has_fuse, context })
     }
 
-    /// Resumes delivery with a file system that tasks already have mounted.
+    /// Creates a `Delivery` from an inherited file system that tasks already have mounted.
     pub fn of(shared: Arc<FileSystem>, context: DeliveryContext) -> Self {
         Self { shared: Some(shared), has_fuse: true, context }
     }
 
-    /// Delivers files in memory, with no log of opens and no supervisor.
+    /// Creates a `Delivery` that keeps files in memory, does not log opens, and has no supervisor.
     pub fn in_memory() -> Self {
         Self { shared: None, has_fuse: false, context: DeliveryContext::default() }
     }
@@ -167,7 +167,6 @@ impl Delivery {
         self.shared.is_none()
     }
 
-    /// Returns the log of opens.
     pub(super) fn opens(&self) -> &OpenLog {
         &self.context.opens
     }
@@ -254,8 +253,8 @@ pub(super) fn options(
     Options { key, threads, opens: context.opens.hook(Box::new(save_waiters)), alone }
 }
 
-/// Saves the file system's descriptors with the supervisor. The one that releases blocked readers
-/// must come last.
+/// Saves the file system's descriptors with the supervisor. The abort handle must come last,
+/// because the supervisor writes to the last descriptor to unblock readers.
 fn save_to_supervisor(
     supervisor: &SupervisorClient,
     system: &FileSystem,

@@ -1,4 +1,4 @@
-//! Renders a task's templates: in its secrets, configs, environment and hostname.
+//! Renders the templates in a task's secrets, configs, environment and hostname.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -40,7 +40,7 @@ pub enum FillError {
 
 /// A value that the task was granted, at the version that it should have.
 pub struct GrantedValue<'a> {
-    /// The index among the task's grants.
+    /// The grant's index in the task's list of grants.
     pub position: usize,
     pub grant: &'a Grant,
     pub version: u32,
@@ -51,7 +51,7 @@ pub struct GrantedValue<'a> {
 pub struct RenderedValue {
     pub value: Value,
     /// A hash of the versions that the template refers to. It changes when any of them does.
-    pub blend: u64,
+    pub inputs_hash: u64,
 }
 
 /// The task and node that templates are rendered for.
@@ -65,7 +65,7 @@ pub struct Recipient {
     pub platform: Option<(String, String)>,
 }
 
-/// A template renderer for one recipient, with a single work limit for all its templates.
+/// A renderer for one task's templates, which all share a single work limit.
 pub struct Filler<'a> {
     of: &'a Recipient,
     work: WorkBudget,
@@ -78,10 +78,11 @@ impl Recipient {
         Filler { of: self, work, env: OnceCell::new() }
     }
 
-    /// Runs `fill`, and repeats it on another thread if its templates turn out to be expensive.
+    /// Runs `fill` with a small work limit. If the templates exceed it, runs `fill` again on a
+    /// blocking thread with the full limit.
     ///
-    /// Expensive templates run one at a time, so together they use one core and one template's
-    /// memory, and delay only each other.
+    /// Expensive templates are rendered one at a time. Together they therefore use at most one core
+    /// and the memory of one template, and they delay only each other.
     pub async fn fill<T: Send + 'static>(
         self,
         fill: impl Fn(&Filler<'_>) -> T + Send + 'static,
@@ -139,8 +140,8 @@ impl Filler<'_> {
         self.of.spec.env.iter().map(entry).collect()
     }
 
-    /// Renders a value for a task whose grants are `all`. The result has the creation time of its
-    /// newest input.
+    /// Renders a secret or config if it is a template. `all` lists the values that the template may
+    /// refer to. The result has the creation time of its newest input.
     pub fn value(
         &self,
         class: Class,
@@ -148,9 +149,9 @@ impl Filler<'_> {
         all: &[GrantedValue<'_>],
     ) -> Result<RenderedValue, FillError> {
         if !value.is_template {
-            return Ok(RenderedValue { value: value.clone(), blend: 0 });
+            return Ok(RenderedValue { value: value.clone(), inputs_hash: 0 });
         }
-        let (mut created_at, mut blend) = (value.created_at, Context::new(&SHA256));
+        let (mut created_at, mut inputs_hash) = (value.created_at, Context::new(&SHA256));
         // If a variable is set twice, the last value wins.
         let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut answer = |asked: TemplateLookup, name: &str| match asked {
@@ -160,8 +161,8 @@ impl Filler<'_> {
                 };
                 let part = all.iter().find(is_it)?;
                 created_at = created_at.max(part.value.created_at);
-                blend.update(part.grant.object.as_str().as_bytes());
-                blend.update(&part.version.to_le_bytes());
+                inputs_hash.update(part.grant.object.as_str().as_bytes());
+                inputs_hash.update(&part.version.to_le_bytes());
                 Some(part.value.content.expose().to_vec())
             }
             TemplateLookup::Variable => {
@@ -177,9 +178,9 @@ impl Filler<'_> {
         }
         let content = Guarded::filled(filled.len(), |room| room.copy_from_slice(&filled))?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
-        let blend = blend.finish();
-        let blend = blend.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
-        Ok(RenderedValue { value, blend })
+        let inputs_hash = inputs_hash.finish();
+        let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
+        Ok(RenderedValue { value, inputs_hash })
     }
 }
 
@@ -243,8 +244,12 @@ mod tests {
         let first = filled(1);
         assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
         assert_eq!(first.value.created_at, Timestamp::from_nanos(7_000_000_000));
-        assert_eq!(first.blend, filled(1).blend, "the hash should be stable across daemons");
-        assert_ne!(first.blend, filled(2).blend);
+        assert_eq!(
+            first.inputs_hash,
+            filled(1).inputs_hash,
+            "the hash should be stable across daemons"
+        );
+        assert_ne!(first.inputs_hash, filled(2).inputs_hash);
         let missing =
             filler.value(Class::Config, &value("{{config \"password\"}}", 5, true), &all(1));
         let error = missing.err().unwrap().to_string();

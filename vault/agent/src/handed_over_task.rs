@@ -30,8 +30,9 @@ use super::work::Value;
 
 /// The prefix of a task's key in the supervisor. The task ID follows it.
 const KEY: &str = "task-";
-/// The number of descriptors for the task itself. Those for its files follow.
-const TIES: usize = 5;
+/// The number of saved descriptors that belong to the task itself. The descriptors for its files
+/// come after them.
+const TASK_FD_COUNT: usize = 5;
 
 /// The saved description of a task.
 pub(super) struct SavedTaskRecord {
@@ -110,7 +111,7 @@ impl SavedBackend {
 pub struct HandedOverTask {
     pub(super) id: TaskId,
     pub(super) record: SavedTaskRecord,
-    pub(super) ties: TaskDescriptors,
+    pub(super) task_fds: TaskDescriptors,
     pub(super) files: DeliveredFiles,
 }
 
@@ -123,12 +124,12 @@ pub(super) struct VisibleFiles {
     pub namespace: PidNamespace,
 }
 
-/// A task that the supervisor kept, before its files are served again.
+/// A task restored from the supervisor's saved state, whose files are not being served yet.
 pub(super) struct SavedTask {
     pub id: TaskId,
     pub record: SavedTaskRecord,
-    pub ties: TaskDescriptors,
-    /// The descriptors for its secrets and for its configs.
+    pub task_fds: TaskDescriptors,
+    /// The descriptors for the task's secrets directory and for its configs directory.
     pub descriptors: [Vec<OwnedFd>; 2],
 }
 
@@ -211,7 +212,7 @@ impl SavedTaskRecord {
         &self,
         supervisor: &SupervisorClient,
         id: TaskId,
-        ties: &TaskDescriptors,
+        task_fds: &TaskDescriptors,
         files: &DeliveredFiles,
     ) -> io::Result<()> {
         let bytes = self.encode();
@@ -223,7 +224,7 @@ impl SavedTaskRecord {
             }
             made => made,
         }?;
-        let TaskDescriptors { socket, stdout, stderr, namespace } = ties;
+        let TaskDescriptors { socket, stdout, stderr, namespace } = task_fds;
         let mut all = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
         all.extend(files.secrets.descriptors());
         all.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
@@ -263,7 +264,7 @@ fn key(id: TaskId) -> String {
     format!("{KEY}{id}")
 }
 
-/// Removes a finished task from the supervisor.
+/// Removes a finished task's saved state from the supervisor.
 pub(super) fn forget(supervisor: &SupervisorClient, id: TaskId) {
     supervisor.forget(&key(id));
 }
@@ -274,17 +275,17 @@ impl SavedTask {
         let Some(id) = kept.key.strip_prefix(KEY) else { return Ok(None) };
         let id = TaskId::parse(id).map_err(io::Error::other)?;
         let mut files = kept.files;
-        if files.len() < TIES {
+        if files.len() < TASK_FD_COUNT {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let mut own = files.split_off(TIES);
-        let files: Result<[OwnedFd; TIES], _> = files.try_into();
+        let mut own = files.split_off(TASK_FD_COUNT);
+        let files: Result<[OwnedFd; TASK_FD_COUNT], _> = files.try_into();
         let [record, socket, stdout, stderr, namespace] =
             files.map_err(|_| io::ErrorKind::InvalidData)?;
         let record = memfd_secret::read(record.as_fd(), SavedTaskRecord::decode)??;
         let configs = own.split_off(record.secrets.descriptors().min(own.len()));
-        let ties = TaskDescriptors { socket, stdout, stderr, namespace };
-        Ok(Some(Self { id, record, ties, descriptors: [own, configs] }))
+        let task_fds = TaskDescriptors { socket, stdout, stderr, namespace };
+        Ok(Some(Self { id, record, task_fds, descriptors: [own, configs] }))
     }
 
     /// Stops the task. Its helper kills it once the last descriptor is closed.
@@ -309,7 +310,7 @@ impl SavedTask {
         // never had one.
         let has_changed = versions.files.iter().any(|file| file.former != file.shown);
         let former = has_changed.then(|| files(|file| file.former)).and_then(Result::ok);
-        let namespace = File::from(self.ties.namespace.try_clone()?);
+        let namespace = File::from(self.task_fds.namespace.try_clone()?);
         Ok(VisibleFiles { now, former, namespace: PidNamespace::of_file(namespace)? })
     }
 }

@@ -31,7 +31,7 @@ pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> 
     Ok(URL_SAFE.encode(credentials.to_string()))
 }
 
-/// Returns the names under which a login may list the image's registry.
+/// Returns the names under which a `docker login` file may list the image's registry.
 fn names(image: &ImageRef) -> Vec<&str> {
     match image.host() {
         Some(host) if !DOCKER_HUB.contains(&host) => vec![host],

@@ -62,7 +62,7 @@ pub struct AgentSetup {
     pub delivery: Arc<Delivery>,
     pub logs: Logs,
     pub budget: Budget,
-    /// Cleared by `--no-tasks`.
+    /// Whether this node starts tasks. It is `false` if the daemon was run with `--no-tasks`.
     pub starts_tasks: bool,
     /// The directory that records which images were pulled with a credential.
     pub private_images: PathBuf,
@@ -86,14 +86,15 @@ pub struct AgentSetup {
 
 /// The tasks that this process runs.
 struct Agent {
-    /// The assignments and values that running tasks follow. Empty while the role changes.
+    /// Publishes the current assignments and values to the running tasks. It is empty while the
+    /// node's role changes.
     works: watch::Sender<Arc<Work>>,
     setup: Arc<AgentSetup>,
     reports: Reports,
-    /// The channel for sending orders to each running task.
+    /// The channel for sending instructions to each running task.
     running: BTreeMap<TaskId, watch::Sender<Order>>,
-    /// Every task that this process has started and the cluster still lists. One that is no longer
-    /// running is not lost; its final report is in flight.
+    /// Every task that this process has started and that the cluster still lists. If such a task is
+    /// no longer running, its final report is on its way, so it must not be reported as lost.
     started: BTreeSet<TaskId>,
     users: run::Users,
     /// Tasks from a previous daemon that have not been adopted yet.
@@ -139,9 +140,9 @@ async fn serve(
         is_known: false,
     };
     for task in held {
-        // Reserve the task's user before any new task can be given it.
-        let lent = agent.users.reserve(task.record.uid);
-        agent.held.insert(task.id, (task, lent));
+        // Reserve the task's user ID before it can be assigned to a new task.
+        let user_lease = agent.users.reserve(task.record.uid);
+        agent.held.insert(task.id, (task, user_lease));
     }
     let mut is_first = true;
     loop {
@@ -152,7 +153,8 @@ async fn serve(
             changed = roles.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
-        // The previous assignments may keep a manager alive that needs to close its files.
+        // Drop the previous assignments, because they may hold a reference to a manager that needs
+        // to shut down and close its files.
         agent.works.send_replace(Arc::default());
         is_first = false;
     }
@@ -160,8 +162,8 @@ async fn serve(
 }
 
 impl Agent {
-    /// Follows the assignments from one role handle, and never returns. Without a handle, tasks
-    /// keep running with their current values.
+    /// Keeps the running tasks in line with the assignments from one role handle. Never returns. If
+    /// there is no handle, tasks keep running with their current values.
     async fn follow_role(&mut self, role: Option<RoleHandle>, is_first: bool) {
         let Some(role) = role else { return std::future::pending().await };
         if !is_first {
@@ -262,11 +264,11 @@ impl Agent {
     }
 
     /// Adopts a running task from a previous daemon.
-    fn adopt(&mut self, (held, lent): (HandedOverTask, run::UserLease), order: Order) {
+    fn adopt(&mut self, (held, user_lease): (HandedOverTask, run::UserLease), order: Order) {
         let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
         // Keep the node details that the task's templates were rendered with.
         let here = held.record.here.clone();
-        let job = run::Job { here, ..self.job(held.id, spec, facts, lent) };
+        let job = run::Job { here, ..self.job(held.id, spec, facts, user_lease) };
         self.begin(job, TaskOrigin::Held(Box::new(held)), order);
     }
 
@@ -275,15 +277,27 @@ impl Agent {
         task: TaskId,
         spec: Arc<TaskSpec>,
         facts: Option<Arc<Facts>>,
-        lent: run::UserLease,
+        user_lease: run::UserLease,
     ) -> run::Job {
         let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
-        // Only a new task is confined by these ports.
+        // Leave the node ports empty. They are needed only to confine a new task, and `start` sets
+        // them.
         let (here, node_ports) = (self.here.clone(), Vec::new());
         let (team, service) = facts.as_ref().map_or(("", ""), |one| (&one.team, &one.service_name));
         let charge = setup.budget.open(team, service);
-        run::Job { task, spec, facts, setup, reports, lent, charge, here, node_ports, containers }
+        run::Job {
+            task,
+            spec,
+            facts,
+            setup,
+            reports,
+            user_lease,
+            charge,
+            here,
+            node_ports,
+            containers,
+        }
     }
 
     fn begin(&mut self, job: run::Job, beginning: TaskOrigin, first: Order) {
@@ -311,8 +325,8 @@ impl Agent {
 }
 
 /// Returns the final state to report for a task that this process never ran and whose exit was
-/// never reported. The task did not exit on its own, so restart and update policies do not count
-/// it.
+/// never reported. The state is `Shutdown` rather than `Failed`, because the task did not exit on
+/// its own and should not count toward restart and update policies.
 fn final_state_of_lost_task(
     reached: TaskState,
     desired: TaskState,

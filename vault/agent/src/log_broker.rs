@@ -25,7 +25,7 @@ pub struct LogQuery {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubscriptionEvent {
     Open(u64, LogQuery),
-    /// The reader has gone away.
+    /// Cancels a query, because its reader has disconnected.
     Close(u64),
 }
 
@@ -158,7 +158,7 @@ impl Drop for LogReceiver {
         let mut inner = self.broker.0.lock();
         inner.pending.remove(&self.number);
         if let Some((_, events)) = inner.nodes.get(&self.node) {
-            // The node may have disconnected.
+            // Ignore errors, because the node may have disconnected.
             events.send(SubscriptionEvent::Close(self.number)).ok();
         }
     }
@@ -179,7 +179,7 @@ impl LogPublisher {
 
     /// Marks the response as complete.
     pub async fn end(self) {
-        // The reader may have gone away.
+        // Ignore errors, because the reader may have disconnected.
         self.lines.send(LogItem::End).await.ok();
     }
 }
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(asked, query(1));
         assert!(broker.publisher(node(2), number).is_none());
         let answering = broker.publisher(node(1), number).unwrap();
-        assert!(broker.publisher(node(1), number).is_none(), "once");
+        assert!(broker.publisher(node(1), number).is_none(), "a query can be answered only once");
         assert!(answering.line(line(2)).await && answering.line(line(1)).await);
         answering.end().await;
         assert_eq!(answer.next().await.unwrap().task, line(1).task);

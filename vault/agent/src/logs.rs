@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-/// The output kept per task, which is a few thousand lines.
+/// The number of bytes of output kept per task, which is enough for a few thousand lines.
 pub(super) const RING_BYTES: usize = 256 << 10;
 const LIMITS: RingLimits = RingLimits { bytes_max: RING_BYTES, line_bytes_max: LINE_KIB_MAX << 10 };
-/// The maximum line length, in KiB. Longer lines are cut.
+/// The maximum line length, in KiB. Longer lines are split.
 pub const LINE_KIB_MAX: usize = 16;
 
 /// One line of a task's output.
@@ -26,7 +26,7 @@ pub struct LogLine {
     pub bytes: Box<[u8]>,
 }
 
-/// How often a follower checks whether more output can still arrive.
+/// How often a reader that follows the logs checks whether the tasks can still produce output.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks whose lines are requested.
@@ -41,7 +41,7 @@ pub struct TaskSelection {
 pub struct Range {
     /// The number of most recent lines, or `None` for all retained lines.
     pub tail: Option<u32>,
-    /// Earlier lines are omitted. The time is in nanoseconds since the Unix epoch.
+    /// The earliest time to include, in nanoseconds since the Unix epoch.
     pub since: u64,
     /// Whether to keep streaming new output.
     pub follow: bool,
@@ -53,7 +53,7 @@ pub struct Logs {
     rings: Arc<Mutex<BTreeMap<TaskId, OutputRing>>>,
     /// Finished tasks, ordered by the size of their output.
     ended: Arc<Mutex<BTreeSet<(usize, TaskId)>>>,
-    /// A change counter that wakes followers.
+    /// A change counter that wakes the readers that are following the logs.
     changes: Arc<watch::Sender<u64>>,
 }
 
@@ -164,8 +164,8 @@ impl Logs {
                 let start = ends.insert(task, end).unwrap_or(start);
                 fresh.extend(self.next(task, start..end, range.since));
             }
-            let said = send_lines(self, fresh, range.since, &lines).await;
-            if said.is_none() || !goes_on || !range.follow {
+            let sent = send_lines(self, fresh, range.since, &lines).await;
+            if sent.is_none() || !goes_on || !range.follow {
                 return;
             }
             tokio::select! {
@@ -214,14 +214,14 @@ mod tests {
     }
 
     async fn all(mut waiting: mpsc::Receiver<LogLine>) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut sent = Vec::new();
         while let Some(line) = waiting.recv().await {
-            said.push(String::from_utf8(line.bytes.into()).unwrap());
+            sent.push(String::from_utf8(line.bytes.into()).unwrap());
         }
-        said
+        sent
     }
 
-    async fn said(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
+    async fn sent(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
         let (lines, waiting) = mpsc::channel(100);
         let wanted = || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
         logs.stream_lines(Range { tail, since, follow: false }, wanted, lines).await;
@@ -241,7 +241,7 @@ mod tests {
             (Some(2), 2, &["c", "d", "e"]),
             (Some(0), 0, &[]),
         ] {
-            assert_eq!(said(&logs, tail, since).await, expected, "{tail:?} {since}");
+            assert_eq!(sent(&logs, tail, since).await, expected, "{tail:?} {since}");
         }
     }
 
@@ -252,7 +252,7 @@ mod tests {
             write(&logs, n, n.into(), text);
             logs.end(task(n), 1_000);
         }
-        assert_eq!(said(&logs, None, 0).await, ["short", "later"]);
+        assert_eq!(sent(&logs, None, 0).await, ["short", "later"]);
     }
 
     // Case 50.
@@ -271,7 +271,7 @@ mod tests {
             logs.keep(|_| false);
             all(waiting).await
         };
-        let ((), said) = tokio::join!(streaming, reading);
-        assert_eq!(said, ["first"]);
+        let ((), sent) = tokio::join!(streaming, reading);
+        assert_eq!(sent, ["first"]);
     }
 }

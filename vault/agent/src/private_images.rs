@@ -35,7 +35,8 @@ pub(super) enum ImageError {
     Record(#[from] io::Error),
 }
 
-/// Checks that a task with this credential may run the image, pulling it if necessary to find out.
+/// Checks that a task with this credential may run the image, pulling it if only the registry can
+/// tell.
 pub(super) async fn authorize(
     engine: &Engine,
     folder: &Path,

@@ -12,7 +12,8 @@ use super::Delivery;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts a thread that polls until the `Delivery` is dropped.
+/// Starts a thread that periodically checks whether the file system was aborted. The thread exits
+/// when the `Delivery` is dropped.
 pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Result<()> {
     let look = move || {
         loop {

@@ -41,7 +41,7 @@ impl RoleHandle {
         }
     }
 
-    /// Returns the managers' node ports.
+    /// Returns the ports on which the managers accept connections from other nodes.
     pub(super) fn node_ports(&self) -> Vec<u16> {
         let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
         let ports: BTreeSet<u16> = match self {
@@ -89,7 +89,8 @@ impl RoleHandle {
         }
     }
 
-    /// Reports this node's containers and units. Returns the volumes whose turn it is to restart.
+    /// Reports the containers and systemd units that use this node's volumes. Returns the volumes
+    /// whose consumers this node may restart now.
     pub(super) async fn report_volumes(
         &self,
         report: &VolumeReport,
@@ -132,7 +133,8 @@ enum Item {
 #[derive(Clone)]
 pub(super) struct Reports {
     items: mpsc::UnboundedSender<Item>,
-    /// Included in every report, because a manager may keep only the last of several.
+    /// The container's status. It is included in every report, because a manager may keep only the
+    /// last of several reports.
     container: Option<Arc<ContainerStatus>>,
 }
 
@@ -150,15 +152,15 @@ impl Reports {
         self.container = container.map(Arc::new);
     }
 
-    /// Reports that a task is running or starting, and holds exactly `held` as of the value change
-    /// `seen`.
+    /// Reports that a task is running or starting. `held` lists all the versions in its files, and
+    /// `seen` is the index of the latest secret or config change that they reflect.
     pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<HeldVersion>, seen: u64) {
         let status = status(state, "", None);
         self.send(TaskReport { task, status, held: Some(held), seen });
     }
 
-    /// Reports that a task is being prepared. It holds no versions yet, so those it was created
-    /// with still apply.
+    /// Reports that a task is being prepared. The task has no files yet, so the managers keep the
+    /// versions that they recorded when they created it.
     pub(super) fn prepares(&self, task: TaskId) {
         let status = status(TaskState::Preparing, "", None);
         self.send(TaskReport { task, status, held: None, seen: 0 });
@@ -261,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_are_batched_in_order_by_held_versions() {
+    fn report_batches_keep_order_and_limit_version_count() {
         let full = HELD_REPORTED_MAX;
         for (held, expected) in [
             (&[][..], &[][..]),

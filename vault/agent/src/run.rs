@@ -35,7 +35,8 @@ const OUTPUT_CHUNK: usize = 16 << 10;
 /// The longest that a daemon waits for a task when it exits or leaves the cluster. A service's own
 /// grace period can be days.
 const END_GRACE_MAX_NS: u64 = 30_000_000_000;
-/// How long a task keeps its files after a removal, so that it can shut down cleanly.
+/// How long a task keeps its files after its service or one of its secrets is removed, so that it
+/// can shut down cleanly.
 const REVOKE_AFTER: Duration = Duration::from_secs(20);
 
 /// An instruction from the agent to a task. Later variants take precedence.
@@ -43,7 +44,8 @@ const REVOKE_AFTER: Duration = Duration::from_secs(20);
 pub(super) enum Order {
     Run,
     Stop,
-    /// Stop, and lose the files soon, because the service or one of its secrets was removed.
+    /// Stop the task and revoke its files after a short delay, because its service or one of its
+    /// secrets was removed.
     Revoke,
     /// Stop because the agent is shutting down.
     End,
@@ -52,7 +54,7 @@ pub(super) enum Order {
 }
 
 impl Order {
-    /// Returns the order for a task that runs here.
+    /// Returns the instruction that matches a task's assignment.
     pub(super) fn of(task: &Assignment) -> Self {
         if task.desired == TaskState::KILL {
             Self::Kill
@@ -75,7 +77,7 @@ impl Order {
     }
 }
 
-/// The dynamic users of this node's tasks: no two running tasks share one.
+/// The dynamic user IDs in use by this node's tasks. No two running tasks share an ID.
 #[derive(Clone, Default)]
 pub(super) struct Users(Arc<Mutex<BTreeSet<u32>>>);
 
@@ -107,19 +109,20 @@ impl Drop for UserLease {
     }
 }
 
-/// One task to run.
+/// A task, with the settings and resources needed to run it.
 pub(super) struct Job {
     pub task: TaskId,
     pub spec: Arc<TaskSpec>,
     pub facts: Option<Arc<Facts>>,
     pub setup: Arc<AgentSetup>,
     pub reports: Reports,
-    pub lent: UserLease,
+    pub user_lease: UserLease,
     pub charge: Charge,
     pub here: TemplateNode,
-    /// The managers' node ports at the time the task starts.
+    /// The managers' node ports at the time the task starts. The task is blocked from using them.
     pub node_ports: Vec<u16>,
-    /// Set if the task is a container and this node has an engine.
+    /// The tracker of this node's containers, if the task is a container and this node has a Docker
+    /// Engine.
     pub containers: Option<Arc<Containers>>,
 }
 
@@ -137,7 +140,7 @@ pub(super) struct StartedTask {
     pub files: Option<Files>,
     pub running: RunningTask,
     /// The descriptors to save with the supervisor, if there is one.
-    pub ties: Option<TaskDescriptors>,
+    pub task_fds: Option<TaskDescriptors>,
     /// The image's health check, if the service does not specify one.
     pub own_health: Option<Health>,
     /// The container's status, if the task is a container that was just started.
@@ -171,7 +174,7 @@ impl Job {
 
     async fn live(
         self,
-        StartedTask { delivered, mut running, ties, .. }: StartedTask,
+        StartedTask { delivered, mut running, task_fds, .. }: StartedTask,
         mut versions: TaskVersions,
         mut works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<Order>,
@@ -183,7 +186,7 @@ impl Job {
         let mut health = health::watch(self.spec.health.clone(), asked, versions.is_healthy);
         versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
         let init_pid = running.init_pid();
-        self.keep(&versions, &delivered, init_pid, ties.as_ref());
+        self.keep(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
         let outputs = gather(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
@@ -193,15 +196,17 @@ impl Job {
             self.stop(&stop, self.spec.stop.grace_ns).await;
         }
         let exit = loop {
-            let keep =
-                |versions: &TaskVersions| self.keep(versions, &delivered, init_pid, ties.as_ref());
+            let keep = |versions: &TaskVersions| {
+                self.keep(versions, &delivered, init_pid, task_fds.as_ref())
+            };
             tokio::select! {
                 exit = running.wait() => break exit,
                 work = self.next_change(&mut works, &versions), if last_order < Order::Revoke => {
                     let signal = tokio::select! {
                         biased;
                         signal = self.redeliver(work, &delivered, &mut versions, keep) => signal,
-                        // Stay responsive to orders while the task's templates are queued.
+                        // Keep handling stop requests while the task's templates are waiting to be
+                        // rendered.
                         _ = next_order(&mut orders, last_order) => None,
                     };
                     if let Some(signal) = signal {
@@ -216,7 +221,8 @@ impl Job {
                 now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
                     let why = if let HealthState::Unhealthy(why) = now { Some(why) } else { None };
                     (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
-                    // Save the state first, or the next daemon would misreport why the task exited.
+                    // Save the health state first, or the next daemon would misreport why the task
+                    // exited.
                     keep(&versions);
                     if let Some(why) = versions.unhealthy.as_ref().filter(|_| last_order == Order::Run) {
                         tracing::info!(task = %id, why, "stopping an unhealthy task");
@@ -241,7 +247,8 @@ impl Job {
         drop(delivered);
         self.setup.logs.end(id, self.setup.budget.for_ended());
         self.leave_volumes();
-        self.report_end(&exit, last_order > Order::Run, versions.unhealthy, ties.is_some()).await;
+        self.report_end(&exit, last_order > Order::Run, versions.unhealthy, task_fds.is_some())
+            .await;
     }
 
     /// Reports how the task exited. `is_kept` is set if the supervisor has a record of it.
@@ -315,8 +322,8 @@ impl Job {
         None
     }
 
-    /// Starts the task, unless it is stopped while its templates are queued or its image is being
-    /// pulled.
+    /// Starts the task, unless it is stopped while its templates are waiting to be rendered or its
+    /// image is being pulled.
     async fn start_unless_stopped(
         &self,
         work: Arc<Work>,
@@ -346,8 +353,8 @@ impl Job {
         }
     }
 
-    /// Waits until one of the task's granted values changes, and then for the task's turn. Never
-    /// returns once the agent has stopped.
+    /// Waits until one of the task's secrets or configs changes, and then for the task's turn in
+    /// its team's queue. Never returns once the agent has stopped.
     async fn next_change(
         &self,
         works: &mut watch::Receiver<Arc<Work>>,
@@ -383,17 +390,17 @@ impl Job {
         held: HandedOverTask,
         versions: &mut TaskVersions,
     ) -> Result<StartedTask, RunError> {
-        let HandedOverTask { record, ties, files: mut delivered, .. } = held;
+        let HandedOverTask { record, task_fds, files: mut delivered, .. } = held;
         delivered.take();
         *versions = record.versions;
-        let running = RunningTask::adopt(&ties, record.init_pid).map_err(RunError::Admit)?;
+        let running = RunningTask::adopt(&task_fds, record.init_pid).map_err(RunError::Admit)?;
         self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
-        tracing::info!(task = %self.task, "the task continues under this daemon");
+        tracing::info!(task = %self.task, "adopted a running task from the previous daemon");
         Ok(StartedTask {
             delivered,
             files: None,
             running,
-            ties: Some(ties),
+            task_fds: Some(task_fds),
             own_health: None,
             container: None,
         })
@@ -405,9 +412,9 @@ impl Job {
         versions: &TaskVersions,
         delivered: &DeliveredFiles,
         init_pid: u32,
-        ties: Option<&TaskDescriptors>,
+        task_fds: Option<&TaskDescriptors>,
     ) {
-        let Some(ties) = ties else { return };
+        let Some(task_fds) = task_fds else { return };
         let kinds = [Some(&delivered.secrets), delivered.configs.as_ref()];
         let is_in_memory = kinds
             .into_iter()
@@ -422,16 +429,16 @@ impl Job {
         let record = SavedTaskRecord {
             spec: Arc::clone(&self.spec),
             init_pid,
-            uid: self.lent.uid,
+            uid: self.user_lease.uid,
             versions,
             facts: self.facts.clone(),
             here: self.here.clone(),
             secrets: SavedBackend::of(&delivered.secrets),
             configs: delivered.configs.as_ref().map(SavedBackend::of),
         };
-        if let Err(error) = record.keep(&self.setup.supervisor, self.task, ties, delivered) {
+        if let Err(error) = record.keep(&self.setup.supervisor, self.task, task_fds, delivered) {
             tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
-            // A stale record would bring back old secrets.
+            // Remove the previous record, or the next daemon would restore old secrets from it.
             handed_over_task::forget(&self.setup.supervisor, self.task);
         }
     }
@@ -469,7 +476,8 @@ async fn next_condition(
     }
 }
 
-/// Waits for an order that overrides `last_order`. Returns `Order::End` if the agent is gone.
+/// Waits for an instruction that takes precedence over `last_order`. Returns `Order::End` if the
+/// agent is gone.
 async fn next_order(orders: &mut watch::Receiver<Order>, last_order: Order) -> Order {
     match orders.wait_for(|order| *order > last_order).await.map(|order| *order) {
         Ok(order) => order,
@@ -487,8 +495,8 @@ fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Out
     });
     async move {
         if let Some((out, err)) = streams {
-            // Both finish when the task's last process exits. Any panic in them was already
-            // reported.
+            // Both copy jobs finish when the task's last process exits. If one panicked, the panic
+            // has already been reported.
             out.await.ok();
             err.await.ok();
         }

@@ -33,11 +33,11 @@ pub struct SessionUpdate {
     pub is_renewal_wanted: bool,
 }
 
-fn description(said: &WorkerDescription) -> swarmkit::NodeDescription {
-    let machine = &said.machine;
+fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
+    let machine = &worker.machine;
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     swarmkit::NodeDescription {
-        hostname: said.hostname.clone(),
+        hostname: worker.hostname.clone(),
         platform: Some(swarmkit::Platform {
             architecture: machine.architecture.clone(),
             os: machine.os.clone(),
@@ -47,11 +47,11 @@ fn description(said: &WorkerDescription) -> swarmkit::NodeDescription {
             memory_bytes: signed(machine.memory_bytes),
         }),
         engine: Some(swarmkit::EngineDescription {
-            engine_version: said.engine_version.clone(),
+            engine_version: worker.engine_version.clone(),
             labels: machine.labels.as_map().clone(),
         }),
         tls_info: None,
-        coffer_level: said.level.0,
+        coffer_level: worker.level.0,
         coffer_runs_images: machine.runs_images,
         coffer_engine_silent_since: machine.engine_silent_since.map_or(0, Timestamp::nanos),
         coffer_is_rootless: machine.is_rootless,
@@ -62,13 +62,13 @@ fn description(said: &WorkerDescription) -> swarmkit::NodeDescription {
 /// returns the first update.
 pub async fn begin(
     channel: Channel,
-    said: &WorkerDescription,
+    worker: &WorkerDescription,
     trusted: &str,
 ) -> Result<(Session, SessionUpdates, SessionUpdate), Status> {
     let mut client =
         DispatcherClient::new(channel).max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
     let tls_info = Some(swarmkit::NodeTlsInfo { trust_root: trusted.as_bytes().to_vec() });
-    let description = swarmkit::NodeDescription { tls_info, ..description(said) };
+    let description = swarmkit::NodeDescription { tls_info, ..description(worker) };
     let request =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
     let mut stream = client.session(request).await?.into_inner();
@@ -111,12 +111,13 @@ impl Session {
         self.client.heartbeat(request).await.map(drop)
     }
 
-    /// Sends a heartbeat, along with the node's description if that can change. Returns the delay
-    /// until the next heartbeat.
-    pub async fn heartbeat(&mut self, said: &WorkerDescription) -> Result<Duration, Status> {
+    /// Sends a heartbeat, and returns the delay until the next one. On a node that runs containers,
+    /// the heartbeat includes the node's description, because the Docker Engine's status can
+    /// change.
+    pub async fn heartbeat(&mut self, worker: &WorkerDescription) -> Result<Duration, Status> {
         let request = swarmkit::HeartbeatRequest {
             session_id: self.id.clone(),
-            coffer_description: said.machine.runs_images.then(|| description(said)),
+            coffer_description: worker.machine.runs_images.then(|| description(worker)),
             ..swarmkit::HeartbeatRequest::default()
         };
         let period = self.client.heartbeat(request).await?.into_inner().period.unwrap_or_default();
@@ -139,9 +140,9 @@ impl Session {
 }
 
 fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Status> {
-    let garbled = || Status::internal("cannot parse the manager's session message");
-    let node = message.node.ok_or_else(garbled)?;
-    let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| garbled())? {
+    let parse_error = || Status::internal("cannot parse the manager's session message");
+    let node = message.node.ok_or_else(parse_error)?;
+    let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| parse_error())? {
         swarmkit::NodeRole::Worker => Role::Worker,
         swarmkit::NodeRole::Manager => Role::Manager,
     };
@@ -150,13 +151,13 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
         Ok(node_spec::Availability::Active) => Availability::Active,
         Ok(node_spec::Availability::Pause) => Availability::Pause,
         Ok(node_spec::Availability::Drain) => Availability::Drain,
-        Err(_) => return Err(garbled()),
+        Err(_) => return Err(parse_error()),
     };
     let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
     let rotate = i32::from(swarmkit::issuance_status::State::Rotate);
     let peers = message.managers.into_iter().filter_map(|one| one.peer);
     let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
-    let roots = String::from_utf8(message.root_ca).map_err(|_| garbled())?;
+    let roots = String::from_utf8(message.root_ca).map_err(|_| parse_error())?;
     Ok(SessionUpdate {
         role,
         availability,

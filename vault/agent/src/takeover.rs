@@ -41,7 +41,7 @@ type WaitersByKey = BTreeMap<String, Vec<u64>>;
 /// done. A task whose files cannot be restored is stopped.
 pub fn inherit(
     kept: Vec<SavedDescriptors>,
-    means: &DeliveryContext,
+    context: &DeliveryContext,
 ) -> Result<InheritedTasks, TakeoverError> {
     let (mut waiting, mut files, mut left) = (WaitersByKey::new(), None, Vec::new());
     for one in kept {
@@ -54,7 +54,7 @@ pub fn inherit(
             let key = one.key.clone();
             left.extend(SavedTask::read(one).unwrap_or_else(|error| {
                 tracing::error!(key, %error, "cannot recover a task; stopping it");
-                means.supervisor.forget(&key);
+                context.supervisor.forget(&key);
                 None
             }));
         }
@@ -65,7 +65,7 @@ pub fn inherit(
             Ok(seen) => shown.push((task, seen)),
             Err(error) => {
                 tracing::error!(%error, "cannot restore a task's files");
-                task.end(&means.supervisor);
+                task.end(&context.supervisor);
             }
         }
     }
@@ -74,16 +74,16 @@ pub fn inherit(
     for (task, _) in &shown {
         let service = task.record.facts.as_ref().map(|facts| facts.service);
         for tree in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
-            tree.subtree().into_iter().for_each(|id| means.opens.register(id, task.id, service));
+            tree.subtree().into_iter().for_each(|id| context.opens.register(id, task.id, service));
         }
     }
-    let shared = files.map(|files| resume(files, &shown, &waiting, means)).transpose()?;
+    let shared = files.map(|files| resume(files, &shown, &waiting, context)).transpose()?;
     let tasks = shown.into_iter().filter_map(|(task, seen)| {
         let id = task.id;
-        restore_task(task, seen, (shared.as_ref(), &waiting), means)
+        restore_task(task, seen, (shared.as_ref(), &waiting), context)
             .inspect_err(|error| {
                 tracing::error!(task = %id, %error, "cannot restore a task's files");
-                super::handed_over_task::forget(&means.supervisor, id);
+                super::handed_over_task::forget(&context.supervisor, id);
             })
             .ok()
     });
@@ -96,7 +96,7 @@ fn resume(
     kept: SavedDescriptors,
     tasks: &[(SavedTask, VisibleFiles)],
     waiting: &WaitersByKey,
-    means: &DeliveryContext,
+    context: &DeliveryContext,
 ) -> Result<Arc<FileSystem>, TakeoverError> {
     let broken = || io::Error::from(io::ErrorKind::InvalidData);
     let (key, offered) = kept.note.split_first_chunk::<16>().ok_or_else(broken)?;
@@ -115,7 +115,7 @@ fn resume(
         })
     });
     let left = saved_file_system(kept.files, offered, waiting.get(WAITERS))?;
-    let system = FileSystem::resume(options(*key, None, means), left, published.collect())?;
+    let system = FileSystem::resume(options(*key, None, context), left, published.collect())?;
     Ok(Arc::new(system))
 }
 
@@ -142,12 +142,12 @@ fn restore_task(
     left: SavedTask,
     VisibleFiles { now, former, namespace }: VisibleFiles,
     seen: (Option<&Arc<FileSystem>>, &WaitersByKey),
-    means: &DeliveryContext,
+    context: &DeliveryContext,
 ) -> Result<HandedOverTask, TakeoverError> {
-    let SavedTask { id, record, ties, descriptors: [of_secrets, of_configs] } = left;
+    let SavedTask { id, record, task_fds, descriptors: [of_secrets, of_configs] } = left;
     let show = |kind, files, descriptors| {
-        let backend = backend(kind, files, descriptors, &namespace, seen, means)?;
-        Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, means))
+        let backend = backend(kind, files, descriptors, &namespace, seen, context)?;
+        Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, context))
     };
     let (secrets_before, configs_before) =
         former.map_or((None, None), |former| (Some(former.secrets), former.configs));
@@ -155,7 +155,7 @@ fn restore_task(
     let configs = record.configs.zip(now.configs);
     let configs = configs.map(|(kind, now)| show(kind, (now, configs_before), of_configs));
     let configs = configs.transpose()?;
-    Ok(HandedOverTask { id, record, ties, files: DeliveredFiles { secrets, configs } })
+    Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
 }
 
 fn backend(
@@ -164,7 +164,7 @@ fn backend(
     descriptors: Vec<OwnedFd>,
     namespace: &PidNamespace,
     (shared, waiting): (Option<&Arc<FileSystem>>, &WaitersByKey),
-    means: &DeliveryContext,
+    context: &DeliveryContext,
 ) -> Result<FileBackend, TakeoverError> {
     match kind {
         SavedBackend::Shared(id) => {
@@ -177,8 +177,8 @@ fn backend(
             let published =
                 PublishedSubtree { id: alone.id, files, former, namespace: namespace.clone() };
             let system =
-                FileSystem::resume(options(key, Some(alone), means), left, vec![published])?;
-            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, alone, key, means)))
+                FileSystem::resume(options(key, Some(alone), context), left, vec![published])?;
+            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, alone, key, context)))
         }
         SavedBackend::Memory => {
             let root = descriptors.into_iter().next();

@@ -1,4 +1,4 @@
-//! The life cycle of a task's file contents: rendering, memory accounting, rotation, sharing with
+//! The lifecycle of a task's file contents: rendering, memory accounting, rotation, sharing with
 //! volumes and revocation.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ impl Job {
     }
 
     /// Decrypts the versions assigned to the task, if they fit in the node's memory budget. Returns
-    /// the cost so far.
+    /// the task's memory cost, not including its files.
     pub(super) fn open(
         &self,
         values: &Values,
@@ -97,7 +97,7 @@ impl Job {
         secrets.extend(configs.filter(|file| !taken.contains(&file.name)));
         let own = self.owner();
         for file in &mut secrets {
-            // The task's user means nothing inside a container, so map it to root.
+            // The task's user ID has no meaning inside a container, so make root the owner instead.
             file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
             file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
         }
@@ -115,7 +115,8 @@ impl Job {
 
     /// Records that the audit log may be missing opens of the task's versions.
     pub(super) fn note_gap(&self, versions: &TaskVersions, reason: &str) {
-        // A volume's task never reads the files itself.
+        // Skip tasks that exist only to supply a volume, because they never read the files
+        // themselves.
         if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
             self.setup.delivery.opens().gaps((self.task, facts.service), &versions.held(), reason);
         }
@@ -134,21 +135,23 @@ impl Job {
         let changes_files = versions.set_wanted(assignment);
         let signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
-            // Report anyway: there may have been an intermediate version that this node never
-            // received.
+            // The files do not need updating, but report anyway, because there may have been an
+            // intermediate version that this node never received.
             Follow::Live(_) | Follow::Restart | Follow::Pinned => {
                 self.report(versions);
                 return None;
             }
         };
         let cost = self.open(&work.values, versions);
-        // `work` may hold a reference to the manager, which a demotion needs to close.
+        // Drop `work` early. It may hold a reference to the manager, which must shut down if this
+        // node is demoted.
         drop(work);
         let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
         let changed = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
             next.mark_shown();
-            // Save before publishing. Otherwise the next daemon could bring back the old versions.
+            // Save the new versions with the supervisor before publishing them. Otherwise the next
+            // daemon could restore the old versions.
             keep(&next);
             delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
         });

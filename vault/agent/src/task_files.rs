@@ -66,12 +66,12 @@ impl DeliveredFiles {
 }
 
 /// Returns the default owner of a task's files on nodes where each task has its own user.
-pub(super) fn owner(spec: &TaskSpec, lent: u32) -> (u32, u32) {
+pub(super) fn owner(spec: &TaskSpec, user_lease: u32) -> (u32, u32) {
     if spec.image.is_some() {
         // Use root, as Docker does, because only the image knows which user it runs as.
         return (0, 0);
     }
-    spec.user.map_or((lent, lent), |RunAs { uid, gid }| (uid, gid))
+    spec.user.map_or((user_lease, user_lease), |RunAs { uid, gid }| (uid, gid))
 }
 
 /// Builds a task's files, using `version` to select the version of each.
@@ -127,7 +127,7 @@ pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
 
 fn file(
     &GrantedValue { position, grant, version, .. }: &GrantedValue<'_>,
-    RenderedValue { value, blend }: RenderedValue,
+    RenderedValue { value, inputs_hash }: RenderedValue,
     (owner, group): (u32, u32),
 ) -> Result<File, RunError> {
     Ok(File {
@@ -138,7 +138,7 @@ fn file(
         mode: grant.mode,
         object: grant.object.to_string(),
         version: u64::from(version),
-        blend,
+        inputs_hash,
         modified_ns: i64::try_from(value.created_at.nanos()).unwrap_or(i64::MAX),
         content: value.content,
     })
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_file_paths_match_dockers() {
+    fn container_file_paths_match_docker_conventions() {
         let grant = |class, target: &str| Grant {
             class,
             object: ObjectId::from_entropy([1; 17]),

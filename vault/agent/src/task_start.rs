@@ -1,4 +1,4 @@
-//! Task startup: delivers the files, then starts the command or container.
+//! Starts a task by delivering its files and then launching its command or container.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -122,7 +122,8 @@ impl Job {
         }
         let cost = self.open(&work.values, versions)?;
         let registry = self.registry(&work)?;
-        // `work` may hold a reference to the manager, which a demotion needs to close.
+        // Drop `work` early. It may hold a reference to the manager, which must shut down if this
+        // node is demoted.
         drop(work);
         let texts = self.recipient().fill(RenderedSettings::fill).await?;
         let files = self.files(cost + texts.bytes(), versions).await?;
@@ -164,8 +165,9 @@ impl Job {
                 running
             }
         };
-        let ties = self.setup.supervisor.is_connected().then(|| running.descriptors()).transpose();
-        let ties = ties.unwrap_or_else(|error| {
+        let task_fds =
+            self.setup.supervisor.is_connected().then(|| running.descriptors()).transpose();
+        let task_fds = task_fds.unwrap_or_else(|error| {
             tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
             None
         });
@@ -173,7 +175,7 @@ impl Job {
             delivered,
             files: Some(files),
             running,
-            ties,
+            task_fds,
             own_health,
             container: started,
         })
@@ -285,8 +287,9 @@ impl Job {
     ) -> Result<RunningTask, RunError> {
         let id = container.id().to_owned();
         let running = container.start().await?;
-        // Skip this if the container has already exited, since it reads nothing more, or if the
-        // engine reports PIDs from a different namespace.
+        // Restrict the files to the container's PID namespace. Skip this if the container has
+        // already exited and reads nothing more, or if the engine reports PIDs from a different
+        // namespace.
         let is_inside = |pid: u32| {
             let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
             groups.is_ok_and(|groups| groups.contains(&id))
@@ -366,13 +369,13 @@ impl Job {
         match self.spec.user {
             Some(_) if self.setup.is_rootless => Err(RunError::OneUser),
             None if self.setup.is_rootless => Ok(TaskUser::Rootless),
-            None => Ok(TaskUser::Dynamic { uid: self.lent.uid, gid: self.lent.uid }),
+            None => Ok(TaskUser::Dynamic { uid: self.user_lease.uid, gid: self.user_lease.uid }),
             Some(RunAs { uid, gid }) => Ok(TaskUser::Dynamic { uid, gid }),
         }
     }
 
     /// Returns the default owner of the task's files.
     pub(super) fn owner(&self) -> (u32, u32) {
-        if self.setup.is_rootless { (0, 0) } else { owner(&self.spec, self.lent.uid) }
+        if self.setup.is_rootless { (0, 0) } else { owner(&self.spec, self.user_lease.uid) }
     }
 }

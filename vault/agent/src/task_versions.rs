@@ -13,7 +13,8 @@ use super::work::{Value, Values};
 #[derive(Clone, Default)]
 pub(super) struct TaskVersions {
     pub seen: u64,
-    /// One entry per grant, in grant order, which is also how managers list versions.
+    /// One entry per grant, in the order of the task's grants. Managers list versions in the same
+    /// order.
     pub files: Vec<FileVersions>,
     /// Whether the task passes its health check, if it has one.
     pub is_healthy: bool,
@@ -24,8 +25,8 @@ pub(super) struct TaskVersions {
     pub values: BTreeMap<ValueKey, Value>,
 }
 
-/// A grant and its versions, each `None` if there is no such version. The registry credential also
-/// has an entry.
+/// The versions of one granted secret or config. A field is `None` if there is no such version. The
+/// registry credential also has an entry, although it is not a file.
 #[derive(Clone)]
 pub(super) struct FileVersions {
     pub grant: Grant,
@@ -60,21 +61,23 @@ impl TaskVersions {
     }
 
     pub(super) fn is_changed_by(&self, assignment: &Assignment) -> bool {
-        let mut said = assignment.versions.iter().zip(&self.files);
-        // A manager that has just started may be behind the previous one.
+        let mut assigned = assignment.versions.iter().zip(&self.files);
+        // Ignore older assignments, because a manager that has just started may lag behind the
+        // previous one.
         assignment.seen > self.seen
             || assignment.seen == self.seen
-                && said.any(|(said, file)| said.is_some() && *said != file.wanted)
+                && assigned.any(|(assigned, file)| assigned.is_some() && *assigned != file.wanted)
     }
 
-    /// Updates the wanted versions from an assignment, keeping those that it omits. Returns whether
-    /// any file changes. A change to the registry credential does not count.
+    /// Updates the wanted versions from an assignment, keeping the current version wherever the
+    /// assignment has none. Returns whether any file changes. A change to the registry credential
+    /// does not count.
     pub(super) fn set_wanted(&mut self, assignment: &Assignment) -> bool {
         self.seen = self.seen.max(assignment.seen);
         let mut changes_files = false;
-        for (said, file) in assignment.versions.iter().zip(&mut self.files) {
-            if said.is_some() && *said != file.wanted {
-                file.wanted = *said;
+        for (assigned, file) in assignment.versions.iter().zip(&mut self.files) {
+            if assigned.is_some() && *assigned != file.wanted {
+                file.wanted = *assigned;
                 changes_files |= file.grant.is_file();
             }
         }

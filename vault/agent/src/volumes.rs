@@ -47,7 +47,8 @@ pub(super) use watch::watch;
 
 /// The driver name that container engines use.
 const DRIVER: &str = "coffer";
-/// The name of two subdirectories: one holds the mounts, and the other records which volumes exist.
+/// The name of a subdirectory of the run directory, which holds the mounts, and of the state
+/// directory, which records the volumes that exist.
 const FOLDER: &str = "volumes";
 /// How long a volume keeps its files after its service's last local task is gone, in case a
 /// replacement is about to start.
@@ -59,13 +60,15 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// newly created task may still be on its way.
 const UNASSIGNED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The file in the run directory that records which versions containers and units hold.
+/// The file in the run directory that records which secret versions are in use by containers and
+/// systemd units.
 const LEDGER: &str = "consumers.json";
 /// The file in the state directory whose presence turns the driver on.
 const ENABLED: &str = "serve-volumes";
-/// Text included in every refusal to mount. The engine stores the error with the container.
+/// Text included in every error for an unavailable volume. The engine stores the error with the
+/// container, which lets us recognize the failure later.
 const UNAVAILABLE: &str = "is not available on this node";
-/// How long a restarted consumer must stay up before the next one is restarted.
+/// How long a restarted container or systemd unit must stay up before the next one is restarted.
 const RESTART_SETTLE: Duration = Duration::from_secs(5);
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
 const RESTART_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -107,7 +110,7 @@ pub struct Volumes {
     published: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
-    /// Set while the driver is on.
+    /// The plugin's listener and the job that records opens. `None` while the driver is off.
     serving: Mutex<Option<(ListenerGuard, JoinSet<()>)>>,
     /// Notified when a container starts or stops, a unit loads a credential, or a volume's contents
     /// change.
@@ -126,10 +129,10 @@ struct Inner {
     read: BTreeMap<String, Vec<Source>>,
     /// The volumes that have been mounted into a container.
     volumes: BTreeMap<String, Volume>,
-    /// Services that no longer have a local task, with the time at which they lost it.
+    /// The services that no longer have a task on this node, and when their last task stopped.
     alone: BTreeMap<String, Instant>,
-    /// Services with tasks assigned to this node. Finished tasks count, because a replacement may
-    /// be due. `None` until the first assignment arrives.
+    /// Services with tasks assigned to this node. Finished tasks count, because they may be about
+    /// to be replaced. `None` until the first assignment arrives.
     assigned: Option<BTreeSet<String>>,
     /// Tasks that started before their service switched to strict delivery. Their files are no
     /// longer published to volumes.
@@ -165,7 +168,7 @@ impl Inner {
         self.has_source(name) || self.volumes.get(name).is_some_and(|one| !one.is_empty)
     }
 
-    /// Returns whether this node is known to have no task of this service assigned.
+    /// Returns `true` if the assignments have arrived and include no task of this service.
     fn is_absent(&self, name: &str) -> bool {
         self.assigned.as_ref().is_some_and(|services| !services.contains(name))
     }
@@ -175,7 +178,7 @@ impl Inner {
         self.read.get(name)?.last()
     }
 
-    /// Returns the versions that a consumer would get if it started now.
+    /// Returns the versions that a container or systemd unit would get if it started now.
     fn shown(&self, name: &str) -> Vec<HeldVersion> {
         let mounted = self.ledger.shown.get(name).filter(|_| self.volumes.contains_key(name));
         let mounted = mounted.map(|shown| shown.now.clone());
@@ -220,7 +223,7 @@ impl Volumes {
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
         let (folder, ledger_path) = (directories.run.join(FOLDER), directories.run.join(LEDGER));
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read which versions the running units hold");
+            tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
             Ledger::default()
         });
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
@@ -380,7 +383,9 @@ impl Volumes {
         if ledger != *saved {
             match ledger.save(path) {
                 Ok(()) => *saved = ledger,
-                Err(error) => tracing::warn!(%error, "cannot save which versions the units hold"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot save the list of secret versions that containers and units use")
+                }
             }
         }
     }

@@ -67,7 +67,7 @@ pub enum WorkerError {
     Memory(#[from] GuardError),
     #[error("cannot get a certificate from any manager: {0}")]
     NoManager(String),
-    #[error("stopped")]
+    #[error("the daemon is shutting down")]
     Stopped,
 }
 
@@ -101,14 +101,14 @@ pub struct Worker {
     /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
     /// a known key.
     hints: Vec<SocketAddr>,
-    /// The manager list from the latest session. It comes from a single manager, so it only prompts
-    /// a query to all of them.
+    /// The manager list from the latest session. It comes from a single manager and is not trusted,
+    /// so a change only prompts this worker to query all managers.
     announced: watch::Sender<Vec<Peer>>,
     seen: watch::Sender<SessionStatus>,
     assigned: WorkerAssignments,
     /// Notified to request a certificate renewal.
     wants_renewal: Notify,
-    /// Counts renewals. Each one makes the worker reconnect.
+    /// The number of certificate renewals. The worker reconnects whenever it changes.
     renewed: watch::Sender<u64>,
     /// Serializes renewals. Holds any credentials that are in the node's record but have not been
     /// written to disk yet.
@@ -116,7 +116,8 @@ pub struct Worker {
 }
 
 impl WorkerFiles {
-    /// Writes all files. The last one marks the directory as belonging to a worker.
+    /// Writes all files. The file that is written last marks the directory as belonging to a
+    /// worker.
     pub fn write(&self) -> io::Result<()> {
         let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
@@ -283,10 +284,10 @@ impl Worker {
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let asker = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
-        let said = asker.ask_known(&before.known(), addrs).await;
-        let after = before.clone().after(&said);
+        let responses = asker.ask_known(&before.known(), addrs).await;
+        let after = before.clone().after(&responses);
         let is_known = after == before && self.known().managers == peers(&after.managers);
-        if said.is_empty() || is_known {
+        if responses.is_empty() || is_known {
             return Ok(());
         }
         let names: Vec<_> = after.managers.iter().map(|one| one.id.as_str()).collect();
@@ -367,7 +368,7 @@ impl Worker {
         let mut why = "no managers are known".to_owned();
         for peer in self.managers() {
             match certify(&peer.addr, &self.tls, self.node_id(), &own).await {
-                Ok((request_certificate, _)) => return Ok(request_certificate),
+                Ok((credentials, _)) => return Ok(credentials),
                 Err(error) => why = coffer_os::error_chain::chain(&error),
             }
         }

@@ -18,8 +18,9 @@ const SINGLE_MAX: usize = 32;
 /// The maximum number of aggregated records per caller, one for each call and outcome. One extra
 /// record covers all other calls.
 const KINDS_MAX: usize = 8;
-/// The overall limit per caller: a burst of 1% of the retained records, then about as many per day.
-/// Over the limit, counts accumulate until they can be written.
+/// The long-term rate limit per caller. It allows a burst of about 1% of the records that the log
+/// retains, and about as many again per day. Calls over the limit are counted until a record can be
+/// written.
 const RECORDS: Rate = Rate { burst: 10_000, every_secs: 10 };
 
 /// The aggregation state of each caller.
@@ -49,7 +50,8 @@ impl Aggregator {
             bucket: TokenBucket::new(RECORDS, now_secs),
             counted: BTreeMap::new(),
         });
-        // Pending counts take priority over new individual records.
+        // If aggregated records are waiting, they get the rate limit's tokens before any new
+        // individual record does.
         let may_be_single = lines.single < SINGLE_MAX && lines.counted.is_empty();
         if may_be_single && lines.bucket.has_tokens(now_secs) {
             lines.single += 1;
@@ -57,7 +59,8 @@ impl Aggregator {
             return Some(record);
         }
         let kind = (record.actor.call, record.outcome);
-        // Calls that hand out keys never go into the catch-all record. Only a few calls do so.
+        // Calls that return keys are never merged into the catch-all record. There are only a few
+        // kinds of such calls, so the number of records stays bounded.
         let is_known = lines.counted.contains_key(&kind)
             || lines.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
@@ -150,13 +153,13 @@ mod tests {
     #[test]
     fn sustained_flood_does_not_evict_other_callers_records() {
         let (mut aggregator, mut written) = (Aggregator::default(), Vec::new());
-        let (secs, key, mut told_at) = (20_000, Some(LimitKey::User(1000)), 0);
+        let (secs, key, mut written_at) = (20_000, Some(LimitKey::User(1000)), 0);
         for now_secs in 0..secs {
             let calls = (200..240).filter_map(|call| aggregator.admit(now_secs, key, record(call)));
             written.extend(calls.collect::<Vec<_>>());
             let counted = aggregator.take(now_secs, now_secs + 1 == secs);
-            told_at = if counted.is_empty() { told_at } else { now_secs };
-            assert!(now_secs < told_at + 100, "counts are written promptly");
+            written_at = if counted.is_empty() { written_at } else { now_secs };
+            assert!(now_secs < written_at + 100, "counts are written promptly");
             written.extend(counted);
         }
         assert!(written.len() < 13_000, "{}", written.len());

@@ -24,15 +24,16 @@ use super::filter::Matcher;
 use super::summary::{Probe, Summary};
 use super::{Filter, Page, Record, Span};
 
-/// Segments are small because each start creates three. Batches are small because each must be read
-/// in full.
+/// The storage options for the log. Segments are small because three new ones are created at each
+/// startup. Batches are small because a query must read a whole batch to get one record.
 const OPTIONS: log::Options =
     log::Options { segment_bytes: 2 << 20, batch_bytes: 128 << 10, keep_bytes: 0 };
 /// How many bytes of records are submitted to the writer at a time.
 const SUBMISSION_BYTES: usize = 32 << 10;
-/// The maximum number of runs of records scanned for one page, about 20 ms of CPU time.
+/// The maximum number of runs (groups of records that share a summary) scanned for one page.
+/// Scanning this many takes about 20 ms of CPU time.
 const PAGE_RUNS_MAX: usize = 64;
-/// A page ends with the record that takes it past this size.
+/// The size limit of a page. The record that exceeds the limit is the last one included.
 const PAGE_BYTES: usize = 64 << 10;
 
 /// The read side of the log. It returns only records that are on disk.
@@ -232,7 +233,7 @@ impl Chain {
             .ok_or_else(|| io::Error::other(format!("record {last} is missing")))
     }
 
-    /// Reports the chain's current state, and its digest at record number `earlier`.
+    /// Returns the chain's current state, and the digest of the record whose number is `earlier`.
     pub fn report(&self, earlier: u64) -> io::Result<Report> {
         loop {
             let index = self.index.lock();
@@ -310,8 +311,8 @@ impl Writer {
         }
     }
 
-    /// Returns the range of records older than `secs`. The newest of them is left out, because it
-    /// proves that the others had expired (see `Report::losses`).
+    /// Returns the range of records older than `secs`. The newest of them is left out, because its
+    /// timestamp proves that the dropped records had expired (see `Report::losses`).
     pub(super) fn older_than(&self, secs: u64) -> RangeInclusive<u64> {
         let index = self.chain.index.lock();
         let expired = index.summaries.iter().take_while(|summary| summary.latest.secs() < secs);

@@ -12,8 +12,8 @@ use super::Record;
 use super::chain::{Chain, Writer};
 use super::sink::Sinks;
 
-/// With more files than this, startup reads them in the background. Reading this many takes up to a
-/// second.
+/// If the logs have more files than this, they are loaded in the background at startup. Loading
+/// this many files takes up to a second.
 const FILES_AWAITED_MAX: usize = 48;
 
 /// Everything needed to open the logs. The changes log is in the top-level directory.

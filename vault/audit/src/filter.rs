@@ -15,13 +15,14 @@ pub const OPEN_CALL: u16 = u16::MAX;
 pub struct Filter {
     pub since: Timestamp,
     pub until: Option<Timestamp>,
-    /// Identities, certificate names, `root`, user IDs, IP addresses, and service or task IDs.
+    /// The callers to match: identities, certificate names, `root`, user IDs, IP addresses, or
+    /// service or task IDs.
     pub who: Vec<String>,
     pub objects: Vec<ObjectId>,
     /// Call numbers. 0 matches actions that the cluster took on its own.
     pub calls: Vec<u16>,
     pub is_refused: bool,
-    /// The name or ID of an object whose removal record to find.
+    /// Matches the record of an object's removal, given the object's name or ID.
     pub removed: Option<String>,
 }
 
@@ -82,8 +83,9 @@ pub(super) enum Term<'a> {
     Object(ObjectId),
     Call(u16),
     Refused,
-    /// Every ID without a known name is looked up this way. The term is added to a summary twice,
-    /// which makes false positives very rare.
+    /// The ID or name of a removed object. This term is queried for every ID whose name is unknown,
+    /// so false positives must be very rare. It is therefore added to the Bloom filter twice, once
+    /// with each value of the flag.
     Removed(&'a str, bool),
 }
 

@@ -51,8 +51,8 @@ use writer_thread::{WriterGuard, WriterThread};
 
 /// The default retention period.
 pub const KEEP_DAYS_DEFAULT: u64 = 365;
-/// The default size limit for each of the changes and reads logs. It fits about five million
-/// records, or 250,000 if they are written one at a time.
+/// The default size limit for each of the changes and reads logs. That is enough for about five
+/// million records, or 250,000 if each is written in its own batch.
 pub const MAX_BYTES_DEFAULT: u64 = 1 << 30;
 
 /// Retention limits and sinks.
@@ -153,13 +153,13 @@ impl Audit {
             builder.spawn(move || {
                 first();
                 match WriterThread::open(home, settings, running) {
-                    Ok(keeper) => keeper.run(),
+                    Ok(writer_loop) => writer_loop.run(),
                     Err(error) => fail_stop::after_audit_unreadable(&error),
                 }
             })
         } else {
-            let keeper = WriterThread::open(home, settings, running)?;
-            builder.spawn(move || keeper.run())
+            let writer_loop = WriterThread::open(home, settings, running)?;
+            builder.spawn(move || writer_loop.run())
         };
         let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
         Ok(Self(Some(Arc::new(Shared { waiting, thread, opened, pulses, keep_secs }))))
@@ -194,8 +194,8 @@ impl Audit {
         Some(log.of(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
     }
 
-    /// Returns the records rescued from a log, if it has ever filled up. Blocks until the files
-    /// have been loaded.
+    /// Returns the records that were copied out of a full log before it dropped them, or `None` if
+    /// the log has never been full. Blocks until the files have been loaded.
     pub fn rescued(&self, log: Log) -> Option<&Chain> {
         log.of(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
     }
@@ -212,7 +212,7 @@ impl Audit {
     }
 
     /// Returns the oldest disk key that any audit file is encrypted with. Until the files are
-    /// loaded, it assumes the very first key.
+    /// loaded, this conservatively returns the first key.
     pub fn oldest_disk_key(&self) -> Option<usize> {
         let Some(files) = self.0.as_ref()?.opened.get() else { return Some(0) };
         files.all_chains().filter_map(|chain| chain.oldest_disk_key()).min()
@@ -249,8 +249,8 @@ impl Audit {
         self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(true))
     }
 
-    /// Flushes on behalf of a reader. Rate-limited counts stay pending, so a caller cannot bypass
-    /// the limit by reading.
+    /// Writes the queued records to disk, so that a reader can see them. Records held back by the
+    /// rate limit are not written, so a caller cannot bypass the limit by reading the log.
     pub fn sync(&self) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(false))
     }

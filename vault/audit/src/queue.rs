@@ -11,8 +11,8 @@ use parking_lot::{Condvar, Mutex};
 use super::aggregate::Aggregator;
 use super::{Record, RecordedCall};
 
-/// The longest that the record of a read-only call is buffered, which bounds how much a crash can
-/// lose.
+/// The maximum time for which the record of a read-only call is buffered. This bounds how much a
+/// crash can lose.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// A batch is written early once it has this many records.
 const BATCH_RECORDS: usize = 1_000;
@@ -21,7 +21,8 @@ const QUEUE_MAX: usize = 65_536;
 /// How many recently queued records are searched for a duplicate of a new call.
 const REPEATS_WITHIN: usize = 32;
 
-/// A flush request: the channel to notify, and whether to include rate-limited counts.
+/// A flush request. It consists of the channel to notify, and whether to also write the records
+/// held back by the rate limit.
 pub(super) type Flush = (Sender<()>, bool);
 
 /// The error returned once the writer thread has exited.
@@ -43,7 +44,7 @@ struct QueueState {
     records: Vec<Record>,
     /// For each log, the last Raft index that was on disk at startup.
     exported: Option<[u64; 3]>,
-    /// Calls that arrived before `exported` was known.
+    /// Calls that arrived while the logs were still loading, before `exported` was set.
     early: Vec<RecordedCall>,
     aggregator: Aggregator,
     flushes: Vec<Flush>,

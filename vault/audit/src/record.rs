@@ -18,7 +18,8 @@ const ID_BYTES: usize = 25;
 /// The maximum number of objects in one record. A larger change is split across several records.
 /// For other calls, the list is truncated.
 const OBJECTS_MAX: usize = 1_000;
-/// The lower limit for a rejected change, so that repeating it cannot fill the log.
+/// The maximum number of objects in the record of a rejected change. It is small, so that repeating
+/// the change cannot fill the log.
 const REFUSED_OBJECTS_MAX: usize = 10;
 /// The kinds of objects that can be removed. The index in this list is stored on disk.
 const KINDS: [ObjectKind; 4] =
@@ -31,7 +32,8 @@ pub struct Record {
     pub number: u64,
     pub at: Timestamp,
     pub actor: Actor,
-    /// The attribution's note is moved to `actor`.
+    /// The identity and binding behind the call. Its note is always empty, because `new` moves the
+    /// note to `actor`.
     pub attribution: Attribution,
     pub touched: Vec<ObjectId>,
     /// The version of each touched object, for calls that involve versions.
@@ -108,8 +110,8 @@ impl Record {
         }
     }
 
-    /// Returns the log that this record belongs in. Reads and logins also go through Raft, but are
-    /// too frequent to store with the changes.
+    /// Returns the log that this record belongs in. Secret reads and logins also go through Raft,
+    /// but are too frequent to store with the changes.
     pub fn log(&self) -> Log {
         if self.outcome != 0 {
             return Log::Calls;

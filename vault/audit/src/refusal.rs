@@ -36,7 +36,7 @@ pub fn code_of(refusal: &Refusal) -> Code {
         ) => Code::FailedPrecondition,
         Refusal::NameTaken { .. } => Code::AlreadyExists,
         Refusal::NotFound { .. } | Refusal::NoVersion { .. } => Code::NotFound,
-        // Swarm's code for a stale index is "unknown".
+        // Swarm returns `Unknown` for an update with a stale version index, so we do the same.
         Refusal::OutOfSequence => Code::Unknown,
         Refusal::NoRename { .. } => Code::Unimplemented,
         Refusal::OldKey

@@ -18,14 +18,15 @@ use super::files::AuditDirectory;
 
 /// The rescue log's capacity is the main log's size limit divided by this.
 const CAPACITY_DIVISOR: u64 = 2;
-/// The minimum capacity. It is eight files, because space is freed a whole file at a time.
+/// The rescue log's minimum capacity. It equals eight files, because space is freed a whole file at
+/// a time.
 const CAPACITY_MIN: u64 = 16 << 20;
 /// One caller's share is the rescue log's capacity divided by this.
 const CALLER_SHARE: u64 = 8;
 /// The number of records to hold in memory at a time.
 const RECORDS_AT_ONCE: u64 = 1_024;
 
-/// The rescued records of one log.
+/// The second log that preserves records dropped from a full log, with each caller's usage of it.
 pub(super) struct Rescue {
     pub writer: Writer,
     room: u64,
@@ -50,7 +51,7 @@ enum Caller {
 #[derive(Default)]
 struct Usage {
     records: u64,
-    /// Includes block padding for the records written since startup.
+    /// The total size of the records. For records written since startup, it includes block padding.
     bytes: u64,
 }
 
@@ -60,7 +61,8 @@ impl Usage {
         self.bytes += u64::try_from(record.encode(&[0; 32]).len()).unwrap_or(0);
     }
 
-    /// Subtracts the average record size, because padding is not tracked per record.
+    /// Removes one record from the totals. It subtracts the average record size, because padding is
+    /// not tracked per record.
     fn remove_one(&mut self) {
         self.bytes -= self.bytes.checked_div(self.records).unwrap_or(0);
         self.records = self.records.saturating_sub(1);
@@ -109,11 +111,11 @@ impl Rescue {
         let first = self.first_unsaved(from, numbers.clone())?;
         for part in in_parts(from, first..=*numbers.end()) {
             let mut records = part?;
-            // Skip drop notices. A flood produces many, and the log's first record already shows
-            // what was dropped.
+            // Skip the notices about dropped records. A flood produces many of them, and the number
+            // of the log's first record already shows what was dropped.
             records.retain(|record| !record.is_drop_notice() && self.charge(record));
-            // Each write is padded to a full block. Charge for that, or a caller could fill the log
-            // cheaply with single records.
+            // Each write is padded to a full block. Charge the caller for the padding, or it could
+            // fill the log with small writes without using up its share.
             if let Some(last) = records.last() {
                 self.used.entry(caller_of(last)).or_default().bytes +=
                     u64::try_from(BATCH_ALIGN).unwrap_or(0);

@@ -32,19 +32,21 @@ pub use pages::page;
 
 /// The log's subdirectory in the state directory. It is kept when the node leaves its cluster.
 pub const DIRECTORY: &str = "opens";
-/// The longest that a record is buffered, which bounds how much a crash can lose.
+/// The maximum time for which a record is buffered. This bounds how much a crash can lose.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of distinct records per task and second above which opens from different processes
-/// are merged. At twice this number, opens from different programs are merged too.
+/// Once a task has this many distinct records in one second, opens from different processes are
+/// merged. At twice this number, opens from different programs are merged too.
 const TASK_LINES: usize = 32;
-/// The rate limit on one service's lines, across task restarts. For scale, the files hold about
-/// 200,000 lines. Over the limit, opens are counted per object until a line can be written.
+/// The rate limit on the log lines of one service, which applies across task restarts. For
+/// comparison, the log files hold about 200,000 lines. Opens over the limit are counted per secret
+/// or config until a line can be written.
 const SERVICE_LINES: Rate = Rate { burst: 1_000, every_secs: 10 };
-/// How many distinct opens per service are written immediately, even over the rate limit. This
-/// keeps a program from delaying the record of one read by repeatedly opening its other secrets.
+/// How many distinct opens per service are written immediately, even over the rate limit. Without
+/// this allowance, a program could delay the record of one secret's read by repeatedly opening its
+/// other secrets.
 const FIRST_OPENS_MAX: usize = 4 * GRANTS_MAX;
-/// The rate limit on one file system's warnings about denied opens in the daemon's log. All of them
-/// are still audited.
+/// The rate limit, per file system, on warnings about denied opens in the daemon's log. Every
+/// denied open is still audited.
 const WARNINGS: Rate = Rate { burst: 20, every_secs: 10 };
 /// The maximum length of a program's path, in bytes.
 const PROGRAM_BYTES_MAX: usize = 256;
@@ -64,21 +66,22 @@ pub struct OpenLogEntry {
 /// The details of an open. Opens with equal details are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpenDetails {
-    /// `ObjectId::LEAST` if the record covers several tasks of a service.
+    /// The task's ID, or `ObjectId::LEAST` if the record covers several tasks of a service.
     pub task: TaskId,
-    /// `None` if the manager's message lacked it.
+    /// The service's ID, or `None` if the task's assignment did not include it.
     pub service: Option<ServiceId>,
     /// The secret's or config's ID.
     pub object: String,
     pub version: u64,
-    /// 0 if the record covers several processes.
+    /// The process ID, or 0 if the record covers several processes.
     pub pid: u32,
-    /// `u32::MAX` if the record covers several users.
+    /// The user ID, or `u32::MAX` if the record covers several users.
     pub uid: u32,
-    /// Empty if the record covers several programs.
+    /// The path of the executable, or an empty string if the record covers several programs.
     pub program: String,
     pub is_refused: bool,
-    /// A reader outside the task, as in `container web-1` or `unit shop.service`. Usually empty.
+    /// The reader, if it is not the task itself, such as `container web-1` or `unit shop.service`.
+    /// Usually empty.
     pub reader: String,
     /// If not empty, this record marks a gap rather than an open, and explains why opens may be
     /// missing.
@@ -106,7 +109,7 @@ struct OpenBuffer {
     counted: OpenCounts,
     /// The number of entries in `counted` for each task.
     lines: BTreeMap<TaskId, usize>,
-    /// The rate limit state of each service, or of the task if its service is unknown.
+    /// Rate limiter state, keyed by service ID, or by task ID if the task's service is unknown.
     services: BTreeMap<ObjectId, ServiceLines>,
     is_ending: bool,
 }
@@ -115,12 +118,14 @@ struct ServiceLines {
     bucket: TokenBucket,
     /// Opens that are held back by the rate limit.
     held: OpenCounts,
-    /// The opens written since the bucket was last full, without process details.
+    /// The distinct opens written since the token bucket was last full, without their process
+    /// details.
     written: BTreeSet<OpenDetails>,
 }
 
 impl OpenDetails {
-    /// Describes a permitted open of one of a task's versions by an unknown process.
+    /// Creates the details of a permitted open of a secret version in a task's files. The process
+    /// is left unidentified.
     pub fn new((task, service): (TaskId, ServiceId), held: HeldVersion) -> Self {
         let (object, version) = (held.object.to_string(), held.version.into());
         let (program, reader, gap) = Default::default();
@@ -156,7 +161,8 @@ impl OpenBuffer {
             let general = OpenDetails { task, ..what.clone().without_process() };
             let is_first =
                 service.written.len() < FIRST_OPENS_MAX && service.written.insert(general.clone());
-            // Except for first opens, held-back records take priority.
+            // Always write the first open of each secret. Write other opens only if the rate limit
+            // allows it and no earlier records are being held back.
             if is_first || service.held.is_empty() && service.bucket.has_tokens(now_secs) {
                 service.bucket.take(1);
                 *lines += 1;
@@ -315,10 +321,16 @@ impl OpenObserver for AuditHook {
         let OpenRecord { subtree, object, version, pid, program, uid, outcome, .. } = record;
         let is_refused = outcome != OpenOutcome::Admitted;
         if is_refused && self.may_warn() {
-            tracing::warn!(object, version, pid, uid, "open refused: not a process of the task");
+            tracing::warn!(
+                object,
+                version,
+                pid,
+                uid,
+                "open refused: the process does not belong to the task"
+            );
         }
         let reader = self.log.0.readers.lock().get(&subtree).copied();
-        // An unknown subtree means a late open by a task that has just exited.
+        // If the subtree is unknown, its task has just exited, and the open is not recorded.
         let Some((task, service)) = reader else { return Recorded::Kept };
         let program = shortened(&program);
         let (reader, gap) = Default::default();

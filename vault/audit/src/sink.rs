@@ -98,7 +98,7 @@ pub(super) struct Progress {
 
 #[derive(Default)]
 struct State {
-    /// The last record copied from each log, or `None` before the first write.
+    /// The number of the last record copied from each log, or `None` before the first write.
     cursor: Option<[u64; 3]>,
     checkpoint: Option<String>,
     writes_since: Option<Instant>,
@@ -190,8 +190,8 @@ impl Progress {
         SinkFacts { name: self.sink.name(), behind, missed: state.missed, trouble }
     }
 
-    /// Copies records until the audit log closes. Holds a strong reference only while reading,
-    /// never while writing.
+    /// Copies records until the audit log closes. It holds a strong reference to the log only while
+    /// reading, so a blocked write cannot keep the log open.
     fn run(&self, audit: &Weak<Source>) {
         while audit.strong_count() > 0 {
             let copied = self.copy(audit);

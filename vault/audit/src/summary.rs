@@ -16,7 +16,7 @@ const WORDS: usize = 64;
 /// A new run starts once this many bits are set, which keeps the false positive rate below 1%.
 const BITS_SET_MAX: u16 = 1_200;
 
-/// The Bloom filter bits of one term.
+/// The positions of the Bloom filter bits that represent one search term.
 type Bits = [usize; 4];
 
 pub(super) struct Summary {

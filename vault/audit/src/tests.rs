@@ -220,7 +220,7 @@ fn query_skips_runs_that_cannot_match() {
 
 // Case 55.
 #[test]
-fn read_flood_spares_changes_and_records_its_evictions() {
+fn read_flood_keeps_change_records_and_evictions_are_logged() {
     let folder = coffer_testkit::folder();
     let audit =
         open_at(folder.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
@@ -243,7 +243,7 @@ fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
 }
 
 #[test]
-fn flooding_identity_cannot_evict_anothers_records() {
+fn flood_cannot_evict_records_of_other_identities() {
     for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
         let (folder, mut audit) = (coffer_testkit::folder(), Audit::none());
         // Each round overflows the log. The callers' shares must survive the restarts.
@@ -278,7 +278,7 @@ fn individually_rescued_records_are_charged_for_padding() {
     full.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
     let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
     (1..=600).for_each(|number| rescue.save(&full.chain, number..=number).unwrap());
-    // A share is 2 MiB, and each write uses a 4 KiB block.
+    // A caller's share is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
@@ -351,8 +351,8 @@ fn an_edited_record_breaks_the_chain() {
     assert!(matches!(broken, LogError::Damaged { offset: 8192, .. }), "{broken}");
 }
 
-/// The test reruns itself in a child process, passing a directory in the environment. The child
-/// exits as the daemon would.
+/// The test reruns itself in a child process, passing a directory in the environment. The child is
+/// expected to exit the same way that the daemon would.
 #[test]
 fn process_exits_if_the_audit_writer_stops() {
     const FOLDER: &str = "AUDIT_THAT_HAS_ENDED";

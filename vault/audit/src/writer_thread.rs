@@ -22,7 +22,7 @@ use super::{Record, Settings};
 /// How often an idle writer checks for expired records. Records are also kept this much longer, to
 /// allow for clock skew.
 const EXPIRE_EVERY: Duration = Duration::from_hours(1);
-/// The size limit of the calls log is that of the changes log divided by this.
+/// The calls log's size limit is the changes log's limit divided by this number.
 const CALLS_SHARE: u64 = 4;
 
 /// A guard that wakes all waiters when the writer thread exits, even on a panic.
@@ -41,7 +41,7 @@ impl Drop for WriterGuard {
 /// The state of the writer thread.
 pub(super) struct WriterThread {
     writers: [Writer; 3],
-    /// The rescued records of each log that has ever filled up.
+    /// The rescue log for each log that has ever been full.
     rescues: BTreeMap<Log, Rescue>,
     home: AuditDirectory,
     settings: Settings,
@@ -90,7 +90,7 @@ impl WriterThread {
                 self.expire(log);
             }
             for (done, _) in flushes {
-                // The requester may have stopped waiting.
+                // Ignore errors, because the requester may have stopped waiting.
                 done.send(()).ok();
             }
             if is_ending {

@@ -1,6 +1,6 @@
 //! Access control (see `docs/how-to/access.md`). A binding grants a role over a set of names, and
 //! `Rights` makes every access decision. The rights needed for each command are defined in
-//! `state/rights`, and those for each call in `calls`.
+//! `state/needs`, and those for each API call in `calls`.
 
 mod approval;
 mod batch;
@@ -28,7 +28,9 @@ pub use explain::RightHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, dialable};
 pub(crate) use file::{Declaration, Fact, UserLine};
 pub use file::{LineError, PolicyFile};
-pub use identity::{Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher};
+pub use identity::{
+    Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
+};
 pub use issuer::{Issuer, IssuerKind, IssuerKindError, OidcClient};
 pub use jwt_login::{JwtLogin, JwtLoginError};
 pub use names::{

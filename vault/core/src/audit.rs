@@ -1,6 +1,6 @@
 //! The replicated record of the chain heads that each manager last published for its audit log. If
-//! a chain no longer passes through its published head, every manager can tell that it was
-//! truncated or rewritten. The audit records themselves are not stored here.
+//! a hash chain no longer contains its published head, every manager can tell that it was truncated
+//! or rewritten. The audit records themselves are not stored here.
 
 pub mod attribution;
 mod checkpoint;
@@ -16,8 +16,8 @@ use crate::time::Timestamp;
 pub use checkpoint::{Checkpoint, CheckpointError};
 
 pub const DAY_SECS: u64 = 86_400;
-/// How long the warning about a finding stays active. It cannot be cleared early, because the
-/// attacker could then clear it too.
+/// How long to keep warning about lost audit records. The warning cannot be dismissed, because an
+/// attacker could then dismiss it too.
 const FINDING_WARNING_SECS: u64 = 7 * DAY_SECS;
 /// The maximum number of findings to keep, enough for one of each kind for every log of seven
 /// managers.
@@ -28,7 +28,7 @@ const FINDINGS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Log {
     Changes,
-    /// Value reads and logins.
+    /// Reads of stored values, and logins.
     Reads,
     /// All other calls, including rejected ones.
     Calls,
@@ -45,7 +45,8 @@ impl Log {
         }
     }
 
-    /// Returns the name of the log that keeps a share of each caller's records once this one is full.
+    /// Returns the name of this log's rescue log. When this log is full and must drop records
+    /// early, the rescue log keeps a limited number of them for each caller.
     pub fn rescued_name(self) -> &'static str {
         match self {
             Self::Changes => "changes-rescued",
@@ -54,7 +55,7 @@ impl Log {
         }
     }
 
-    /// Returns the log whose rescued records have this name.
+    /// Returns the log that the named rescue log belongs to.
     pub fn parse_rescued(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|log| log.rescued_name() == name)
     }
@@ -76,7 +77,7 @@ impl Log {
 /// The last record of a chain. Its digest covers all records before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// 0 if the chain is empty.
+    /// The record's number, or 0 if the chain is empty.
     pub number: u64,
     pub digest: [u8; 32],
 }
@@ -92,12 +93,12 @@ pub struct Chain {
     pub broken_at: u64,
 }
 
-/// A manager's report on one of its chains, checked against an earlier head.
+/// A manager's report on one of its hash chains, which is compared with a previously known head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub chain: Chain,
-    /// The requested record number and its current digest, which is all zeros if the record is
-    /// missing.
+    /// The number of the previously known head, and the digest that this record has now. The digest
+    /// is all zeros if the record is missing.
     pub earlier: Head,
 }
 
@@ -142,8 +143,8 @@ impl Report {
         } else if number != 0 && chain.first <= number && self.earlier != known.head {
             losses.push(Loss::Rewritten(number));
         }
-        // Normal expiry keeps the last expired record, so the chain itself proves that the dropped
-        // ones were old enough.
+        // Normal expiry always keeps the newest expired record. If the oldest retained record has
+        // not expired, the records before it were therefore dropped too early.
         let is_young = |at: Timestamp| at.secs().saturating_add(keep_secs) > now.secs();
         let has_no_witness = chain.first > known.first.max(1) && is_young(chain.first_at);
         let has_lost_head = number != 0 && chain.first > number && is_young(known_at);
@@ -157,7 +158,8 @@ impl Report {
 /// The chain heads that a manager last published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishedHeads {
-    /// A node that is promoted again gets a new Raft ID and starts new logs.
+    /// The manager's Raft ID, which identifies its logs. A node that is promoted again gets a new
+    /// Raft ID and starts new logs.
     pub raft_id: u64,
     pub at: Timestamp,
     pub keep_secs: u64,
@@ -168,7 +170,8 @@ pub struct PublishedHeads {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub node: NodeId,
-    /// Stored here because the node may have been removed by the time this is read.
+    /// The node's hostname. It is stored here because the node may be removed before the finding is
+    /// displayed.
     pub hostname: String,
     pub log: Log,
     pub loss: Loss,
@@ -187,7 +190,8 @@ impl Finding {
 pub enum AuditChange {
     /// Sets the key that signs checkpoints, unless one is already set.
     SetKey(Sealed),
-    /// Publishes a manager's chains, each with its current digest at the previously published head.
+    /// Publishes a manager's new chain heads. Each report includes the current digest of the
+    /// previously published head, so that rewrites can be detected.
     Publish { node: NodeId, keep_secs: u64, reports: Box<[Report; 3]> },
 }
 
@@ -196,7 +200,7 @@ pub enum AuditChange {
 pub struct Heads {
     pub key: Option<Sealed>,
     pub managers: BTreeMap<NodeId, PublishedHeads>,
-    /// Ordered oldest first.
+    /// The detected losses, oldest first.
     pub findings: Vec<Finding>,
 }
 
@@ -252,9 +256,9 @@ impl Heads {
 /// The status of one of a manager's audit sinks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SinkFacts {
-    /// `file` or `journal`.
+    /// The sink's name: `file` or `journal`.
     pub name: &'static str,
-    /// The number of records not yet copied.
+    /// The number of records not yet copied to the sink.
     pub behind: u64,
     /// The number of records dropped before they could be copied, since the daemon started.
     pub missed: u64,

@@ -31,11 +31,11 @@ pub struct Cluster {
     pub meta: Meta,
     /// The root CA certificate. Join tokens contain the digest of these exact bytes.
     pub root_certificate: String,
-    /// `None` if only an external CA has the key.
+    /// The root CA's sealed private key, or `None` if only an external CA has it.
     pub root_key: Option<Sealed>,
     pub worker_token: Sealed,
     pub manager_token: Sealed,
-    /// The feature level, which never decreases.
+    /// The cluster's feature level, which never decreases.
     pub level: Level,
     /// The `cofferd` version that last raised the level. Empty at the initial level.
     pub level_version: String,
@@ -43,13 +43,14 @@ pub struct Cluster {
     pub unlock_key: Option<Sealed>,
     /// The version of the active unlock key. It also increases when autolock is turned off.
     pub lock_version: u32,
-    /// A new unlock key, until a client confirms that it has displayed it.
+    /// A newly generated unlock key. It stays pending until a client confirms that it has displayed
+    /// the key.
     pub pending_unlock_key: Option<VersionedUnlockKey>,
-    /// Scheduled backups.
+    /// The backup schedule and the results of the latest backups.
     pub backups: Backups,
     /// The root CA's generation, and any rotation in progress.
     pub roots: Roots,
-    /// Created with the first invitation.
+    /// The root CA for API logins. It is created when the first user is invited.
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
     pub settings: Settings,
@@ -77,11 +78,12 @@ pub struct ApiRoot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signer<'a> {
     pub generation: Generation,
-    /// One PEM block.
+    /// The root certificate, as one PEM block.
     pub certificate: &'a str,
-    /// `None` if only an external CA has the key.
+    /// The root CA's sealed private key, or `None` if only an external CA has it.
     pub key: Option<&'a Sealed>,
-    /// The external CAs to send signing requests to. Empty if the managers sign.
+    /// The external CAs to send signing requests to. Empty if the managers sign certificates
+    /// themselves.
     pub external: &'a [HttpsUrl],
 }
 
@@ -113,7 +115,8 @@ impl Cluster {
         self.pending_unlock_key.as_ref().map(|pending| pending.version)
     }
 
-    /// Returns one of the cluster's own sealed values.
+    /// Returns one of the sealed values in the cluster record, such as a join token secret or the
+    /// unlock key.
     pub fn sealed(&self, kind: Kind) -> Option<&Sealed> {
         match kind {
             Kind::RootKey => self.root_key.as_ref(),
@@ -140,8 +143,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the seal context for one of the cluster's own values. For a root CA key, this is the
-    /// first generation's context.
+    /// Returns the seal context for a value in the cluster record. For a root CA key, the result is
+    /// valid only for the first generation; use `root_seal_context` for others.
     pub fn seal_context(id: ClusterId, kind: Kind) -> SealContext {
         let object: ObjectId = id.object();
         SealContext { cluster: id, kind, object, version: 1 }
@@ -152,7 +155,7 @@ impl Cluster {
         SealContext { version: generation.0, ..Self::seal_context(id, Kind::RootKey) }
     }
 
-    /// Returns all of the cluster's own sealed values, with their locations and contexts.
+    /// Returns all sealed values in the cluster record, with their locations and seal contexts.
     pub fn own(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
         let root = self.root(self.roots.generation);
         let next = self.roots.change.as_ref().and_then(|change| self.root(change.generation));
@@ -208,12 +211,13 @@ impl Cluster {
     pub fn links(&self) -> Vec<&str> {
         let signer = self.signer().generation;
         let newest = self.roots.change.as_ref().and_then(|change| {
-            change.rotation.voucher(signer)?;
+            change.rotation.cross_signer(signer)?;
             let is_beside = signer == change.generation;
             let link = if is_beside { &change.link } else { &change.back_link };
             Some(link.as_str()).filter(|link| !link.is_empty())
         });
-        // If the newest root CA is not cross-signed, the earlier links cannot be reached from it.
+        // If the new root CA is not cross-signed, it has no chain to the earlier cross-signed
+        // certificates, so leave them out.
         let is_cut = newest.is_none() && signer != self.roots.generation;
         let earlier = self.roots.links.iter().map(String::as_str).filter(|_| !is_cut);
         let all = newest.into_iter().chain(earlier).filter(|link| !link.is_empty());

@@ -1,8 +1,8 @@
 //! The feature level determines which commands every cluster member supports. It only increases,
 //! and commands above the cluster's level are never proposed, so rolling upgrades need no downtime.
 //!
-//! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, gets a
-//! line in [`since`], and `KNOWN` increases at most once per release.
+//! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, must be
+//! added to [`since`], and `KNOWN` increases at most once per release.
 
 use std::fmt;
 
@@ -81,7 +81,7 @@ mod tests {
 
     // Case 49.
     #[test]
-    fn level_rises_to_the_common_minimum_and_never_falls() {
+    fn feature_level_follows_oldest_member_and_never_decreases() {
         for (current, members, expected) in [
             (1, &[][..], 1),
             (1, &[1], 1),

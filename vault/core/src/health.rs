@@ -12,9 +12,8 @@ use crate::cluster::backups::Backups;
 use crate::cluster::clocks::{ClockOffset, relative_to_median};
 use crate::id::NodeId;
 use crate::limits::{
-    BACKUPS_WANTED_AFTER_SECS, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS,
-    ENGINES_NAMED_MAX, MANAGER_SILENT_MS, RESPONSIVE_MS, ROOT_WARN_SECS,
-    STORED_CERTIFICATE_WARN_SECS,
+    CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS,
+    NO_BACKUPS_WARN_SECS, RESPONSIVE_MS, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
 };
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
@@ -37,23 +36,24 @@ const SERVICES_SHOWN: usize = 10;
 pub struct ManagerFacts {
     pub hostname: String,
     pub is_voter: bool,
-    /// The last entry on this manager's disk. Known only on the leader.
+    /// The index of the last log entry on this manager's disk. Known only on the leader.
     pub matched: Option<u64>,
     /// The time since this manager last responded. Known only on the leader.
     pub silent_ms: Option<u64>,
     /// Whether the reporting manager just called this one and got no response.
     pub has_missed_call: bool,
     pub certificate_end_secs: u64,
-    /// The lifetime of its certificate, or the currently configured lifetime if that is shorter.
+    /// The lifetime of this manager's certificate, or the currently configured lifetime if that is
+    /// shorter.
     pub certificate_lifetime_secs: u64,
-    /// Its clock offset from the reporting manager, or `None` if not yet measured.
+    /// This manager's clock offset from the reporting manager, or `None` if not yet measured.
     pub clock: Option<ClockOffset>,
     pub node: Option<NodeId>,
 }
 
 impl ManagerFacts {
-    /// Returns whether the manager counts as down. Silence is measured from the last election, so
-    /// it says little about a member that this leader has never heard from.
+    /// Returns whether the manager counts as down. If the leader has never heard from the manager,
+    /// `silent_ms` is only the time since the election, so other evidence is used as well.
     fn is_down(&self) -> bool {
         let is_silent_for = |ms| self.silent_ms.is_some_and(|silent| silent >= ms);
         match (self.matched, self.is_voter, self.has_missed_call) {
@@ -64,7 +64,7 @@ impl ManagerFacts {
         }
     }
 
-    /// Returns the time after which its certificate renewal is overdue.
+    /// Returns the time after which the manager's certificate is overdue for renewal.
     pub fn certificate_late_secs(&self) -> u64 {
         let share = self.certificate_lifetime_secs.saturating_mul(15).div_euclid(100);
         self.certificate_end_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
@@ -104,13 +104,13 @@ pub struct Facts {
     pub is_unlock_key_pending: bool,
     /// When the cluster was created.
     pub founded_secs: u64,
-    /// The node named in a certificate that was presented but that no manager issued.
+    /// The node named in a forged certificate, if a peer presented one that no manager had issued.
     pub forged: Option<String>,
     /// Whether a removed or demoted manager still holds the root CA key.
     pub is_root_known_to_former: bool,
     /// Whether a removed or demoted manager still holds the API root CA key.
     pub is_api_root_known_to_former: bool,
-    /// Scheduled backups.
+    /// The backup schedule and the results of the latest backups.
     pub backups: Backups,
     /// The hostnames of nodes whose Docker Engine is not responding.
     pub silent_engines: Vec<String>,
@@ -160,8 +160,8 @@ pub struct Warning {
     pub is_urgent: bool,
 }
 
-/// Returns all warnings, urgent ones first. Every manager in a fully connected cluster returns the
-/// same list.
+/// Returns all warnings, urgent ones first. If all managers can reach each other, they all return
+/// the same list.
 pub fn warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     raft::consensus(facts, &mut all);
@@ -186,7 +186,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
 }
 
 /// Returns warnings about problems that only this manager can see. Other managers fetch and display
-/// them too, so each names its manager.
+/// them too, so each warning includes this manager's name.
 pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     resources(facts, &mut all);
@@ -227,7 +227,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 "secrets, configs and services fill the memory budget of {} bytes",
                 facts.memory_budget
             ),
-            "remove some, or raise --memory-budget on every manager",
+            "remove unused secrets, configs or services, or raise --memory-budget on every manager",
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         all.push(warning(
@@ -257,13 +257,13 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
-            "run coffer swarm ca --rotate to make that key useless",
+            "run coffer swarm ca --rotate to replace that key",
         ));
     }
     if facts.is_api_root_known_to_former {
         all.push(warning(
             false,
-            "anyone with a former manager's disk can impersonate a manager to people who log in",
+            "anyone with a former manager's disk can impersonate a manager to users who log in",
             "run coffer access login-line --rotate, then send everyone the line it prints",
         ));
     }
@@ -291,7 +291,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             } else {
                 format!("the root certificate expires in {}", approximate(left))
             },
-            "rotate it: coffer swarm ca --rotate",
+            "rotate the root CA: coffer swarm ca --rotate",
         ));
     }
 }
@@ -303,10 +303,10 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         known.map_or_else(|| id.to_string(), |one| one.hostname.clone())
     };
     let age_secs = facts.now_secs.saturating_sub(facts.founded_secs);
-    if facts.backups.schedule.is_none() && age_secs >= BACKUPS_WANTED_AFTER_SECS {
+    if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
         all.push(warning(
             false,
-            "no backups are scheduled: if you lose most managers, your secrets are gone",
+            "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             "coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /path",
         ));
     }
@@ -327,8 +327,8 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-/// Warns about audit findings. They are not urgent, because the cluster still works and findings
-/// cannot be cleared.
+/// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
+/// still works and an operator has no way to clear them.
 fn audit(facts: &Facts, all: &mut Vec<Warning>) {
     for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs)) {
         let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);

@@ -12,7 +12,7 @@ const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 #[error("an ID must be 25 characters from 0-9 and a-z")]
 pub struct IdError;
 
-/// The ID of any object.
+/// An untyped ID, which can refer to any kind of object.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId([u8; LEN]);
 
@@ -29,7 +29,8 @@ impl ObjectId {
         for (limb, word) in limbs.iter_mut().zip([u32::from(first)].into_iter().chain(words)) {
             *limb = word;
         }
-        // 136 bits with the top bit set have 27 digits; the last 25 of the first 26 are kept.
+        // A 136-bit number with its top bit set has 27 base-36 digits. The ID omits the first and
+        // the last digit.
         let mut digits = [0_u8; 27];
         for five in digits.rchunks_mut(5) {
             let mut rest = divide(&mut limbs);

@@ -23,7 +23,7 @@ static NONE: BTreeMap<String, String> = BTreeMap::new();
 /// word.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels(
-    /// Never an empty map.
+    /// The labels. An empty map is stored as `None`.
     Option<Arc<Pairs>>,
 );
 

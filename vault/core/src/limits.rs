@@ -20,10 +20,10 @@ pub const LABEL_BYTES_MAX: usize = 256 * 1024;
 /// largest value.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum total size of a service's command, arguments and environment. The kernel allows 2
-/// MiB; this keeps a log entry well below the request limit.
+/// MiB, but a lower limit keeps the log entry well below `REQUEST_BYTES_MAX`.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of secrets granted to one service. A task's directory is listed in a single
-/// pass.
+/// The maximum number of secrets and configs granted to one service. It is limited because a task's
+/// secrets directory is listed in a single pass.
 pub const GRANTS_MAX: usize = 1_000;
 /// The maximum number of arguments, environment entries or labels in a service, each counted
 /// separately. A service and its earlier task specs are read as one record, so each part needs a
@@ -49,8 +49,8 @@ pub const IDENTITIES_MAX: usize = 10_000;
 pub const GROUPS_MAX: usize = 1_000;
 /// The maximum number of bindings across all identities and groups.
 pub const BINDINGS_MAX: usize = 10_000;
-/// The maximum number of bindings per identity or group. Each access check scans those of the
-/// caller and its groups.
+/// The maximum number of bindings per identity or group. Each access check scans the bindings of
+/// the caller and its groups.
 pub const SUBJECT_BINDINGS_MAX: usize = 100;
 /// The maximum number of groups per identity, which also bounds the cost of an access check.
 pub const IDENTITY_GROUPS_MAX: usize = 32;
@@ -58,13 +58,13 @@ pub const IDENTITY_GROUPS_MAX: usize = 32;
 pub const IDENTITY_LOGINS_MAX: usize = 16;
 /// The maximum number of sessions per identity. Beyond this, the oldest is revoked.
 pub const IDENTITY_SESSIONS_MAX: usize = 50;
-/// The maximum number of sessions across all identities, which take about 10 MB.
+/// The maximum number of sessions across all identities. This many take about 10 MB of memory.
 pub const SESSIONS_MAX: usize = 50_000;
 /// The lifetime of a person's session: one working day.
 pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
 /// The lifetime of a pipeline's or other program's session, long enough for one job.
 pub const PROGRAM_SESSION_NS: u64 = 3_600 * 1_000_000_000;
-/// The maximum number of program sessions, counted separately from people's. Beyond this, the
+/// The maximum number of program sessions, counted separately from user sessions. Beyond this, the
 /// identity with the most sessions loses its oldest.
 pub const PROGRAM_SESSIONS_MAX: usize = 50_000;
 /// The maximum number of JWT issuers. Each login scans all of them.
@@ -74,8 +74,8 @@ pub const ISSUERS_MAX: usize = 64;
 pub const ISSUER_NAME_BYTES_MAX: usize = 24;
 /// The maximum length of an OIDC client ID, scope list or groups claim name.
 pub const ISSUER_FIELD_BYTES_MAX: usize = 255;
-/// The maximum size of an issuer's CA certificates. Those of all OIDC providers are sent to
-/// unauthenticated clients.
+/// The maximum size of an issuer's CA certificates. The certificates of all OIDC providers are sent
+/// to unauthenticated clients, so they must be small.
 pub const ISSUER_CA_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of an issuer's key set or discovery document.
 pub const ISSUER_RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -84,7 +84,7 @@ pub const LOGIN_CLAIMS_MAX: usize = 8;
 /// The maximum length of a claim name, claim value or provider group. This is the OpenID Connect
 /// limit for `sub`.
 pub const CLAIM_BYTES_MAX: usize = 255;
-/// The maximum number of tokens per identity. Two allow replacing one without downtime.
+/// The maximum number of tokens per identity. With two, a token can be replaced without downtime.
 pub const IDENTITY_TOKENS_MAX: usize = 2;
 /// The default lifetime of a program's token.
 pub const ACCESS_TOKEN_NS: u64 = 90 * 86_400 * 1_000_000_000;
@@ -92,8 +92,8 @@ pub const ACCESS_TOKEN_NS: u64 = 90 * 86_400 * 1_000_000_000;
 pub const ACCESS_TOKEN_NS_MAX: u64 = 366 * 86_400 * 1_000_000_000;
 /// The maximum number of networks that a token can be restricted to.
 pub const TOKEN_NETWORKS_MAX: usize = 16;
-/// The lifetime of an invitation. It is short because invitations are sent by chat and stay in the
-/// history.
+/// The lifetime of an invitation. It is short because invitations are often sent by chat and stay
+/// in the chat history.
 pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
 /// The lifetime of a login challenge. It leaves time to type a passphrase or touch a key, but makes
 /// signatures prepared in advance useless.
@@ -101,16 +101,16 @@ pub const CHALLENGE_SECS: u64 = 120;
 /// The rate limit on value reads, per person and manager. At this rate, filling the reads audit log
 /// takes days.
 pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
-/// The rate limit on logins per person and manager, and also per JWT, so that a looping job cannot
-/// starve other jobs.
+/// The rate limit on logins, per person and manager. It also applies to each JWT, so that a job
+/// that logs in repeatedly cannot lock out other jobs.
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
 /// The rate limit on logins per program and manager, which matches the limit on reads.
 pub const PROGRAM_LOGINS: Rate = READS;
-/// The rate limit, per person and manager, on calls that compare a value with the current one, fail
-/// to match and change nothing.
+/// The rate limit on guessing a value, per person and manager. A call counts as a guess if it
+/// compares a value with the current one, finds no match, and changes nothing.
 pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
-/// The default limit on a command task's processes and threads. It is more than programs need, but
-/// too few to strain a node.
+/// The default limit on a command task's processes and threads. It is more than normal programs
+/// need, but too low for a task to overload a node.
 pub const TASK_PIDS_DEFAULT: u64 = 4_096;
 /// The minimum memory that command tasks must leave for the daemon and the system.
 pub const TASKS_MEMORY_LEFT_BYTES: u64 = 512 << 20;
@@ -122,14 +122,14 @@ pub const ACCESS_REQUEST_NS: u64 = 3_600 * 1_000_000_000;
 /// total.
 pub const IDENTITY_REQUESTS_MAX: usize = 10;
 pub const ACCESS_REQUESTS_MAX: usize = 5_000;
-/// The longest access that can be requested. Longer access needs a grant.
+/// The longest duration that an access request can ask for. Longer access must be granted directly.
 pub const REQUESTED_DAYS_MAX: u64 = 30;
 /// The maximum length of a request's reason, including escapes. The audit log records it in full.
 pub const REASON_BYTES_MAX: usize = 200;
 /// The maximum size of a policy file, which must fit in one call.
 pub const POLICY_FILE_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// The maximum number of changes in one policy apply, and the size of their description. They must
-/// fit in one audit record.
+/// The maximum number of changes in one policy apply, and the maximum size of their description.
+/// The description must fit in one audit record.
 pub const PLAN_CHANGES_MAX: usize = 1_000;
 pub const PLAN_BYTES_MAX: usize = 60_000;
 /// The maximum number of values in one read. The audit log lists all of them.
@@ -148,10 +148,11 @@ pub const TARGET_BYTES_MAX: usize = 255;
 pub const TARGET_DEPTH_MAX: usize = 8;
 /// The maximum nesting depth of a template. Each level uses stack space.
 pub const TEMPLATE_DEPTH_MAX: usize = 100;
-/// The maximum number of bytes processed while rendering one task's templates. This takes under a
-/// second, and is about 60 times the largest config.
+/// The maximum number of bytes processed while rendering one task's templates. It is about 60 times
+/// the size of the largest config, and takes under a second to process.
 pub const TEMPLATE_WORK_MAX: usize = 64 << 20;
-/// How much template work is done inline. Templates that need more wait for a separate thread.
+/// How many bytes of template work may be done on a shared thread. Templates that need more are
+/// rendered on a separate thread.
 pub const TEMPLATE_QUICK_WORK_MAX: usize = 1 << 20;
 /// The number of responses cached so that a retried request takes effect only once.
 pub const REQUESTS_KEPT: usize = 4_096;
@@ -183,8 +184,8 @@ pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
 pub const EVENTS_KEPT: usize = 100_000;
 /// The maximum total size of the change details in retained events, excluding object names.
 pub const EVENT_TEXT_BYTES_KEPT: usize = 16 << 20;
-/// The maximum number of filters in a list request. A client that looks up a service's grants
-/// passes one for each.
+/// The maximum number of filters in a list request. A client that looks up a service's secrets
+/// passes one filter per secret.
 pub const FILTERS_MAX: usize = GRANTS_MAX;
 /// How long a write or flush may take before the disk counts as stalled and new writes are
 /// rejected. This is far above a healthy disk's latency, and below most callers' timeouts.
@@ -198,9 +199,11 @@ pub const RESTART_DELAY_NS: u64 = 5_000_000_000;
 /// quickly is pointless if no node can start them.
 pub const REJECTED_DELAY_NS_MIN: u64 = 1_000_000_000;
 pub const REJECTED_DELAY_NS_MAX: u64 = 300_000_000_000;
-/// After rejecting this many containers in a row, a node gets new ones only if no other node fits.
+/// The number of consecutive rejections after which a node gets new containers only if no other
+/// node is suitable.
 pub const REJECTED_IN_A_ROW: usize = 3;
-/// How long such a node is avoided after its last rejection.
+/// How long the scheduler avoids a node that keeps rejecting containers, counted from its last
+/// rejection.
 pub const NODE_AVOIDED_NS: u64 = 300_000_000_000;
 /// The default time that a task has to exit after being told to stop, as in Docker.
 pub const STOP_GRACE_NS: u64 = 10_000_000_000;
@@ -241,36 +244,39 @@ pub const IMAGE_USER_BYTES_MAX: usize = 255;
 pub const WORKDIR_BYTES_MAX: usize = 4_095;
 /// The maximum number of task changes in one command, which keeps a log entry to about 100 KiB.
 pub const TASK_CHANGES_MAX: usize = 500;
-/// The specification size that counts as one task against the limit. A larger one counts as several.
+/// The spec size that counts as one task toward `TASKS_MAX`. A task with a larger spec counts as
+/// several.
 pub const TASK_UNIT_BYTES: u64 = 8 << 10;
-/// The maximum total length of a container's mount paths and names. Each is compared with each of
-/// the task's files.
+/// The maximum total length of a container's mount paths and names. It is limited because every
+/// mount is compared with every one of the task's files.
 pub const MOUNTS_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of labels per object. Even a short label has a memory overhead.
 pub const LABELS_MAX: usize = 10_000;
 /// How long a task can be stopping before `status` warns about it.
 pub const TASK_STOPPING_NS: u64 = 30_000_000_000;
-/// The maximum number of services that an error lists as holding a version, which fills a few
-/// terminal lines.
+/// The maximum number of services listed in an error about a version that is in use. This many fill
+/// a few terminal lines.
 pub const HOLDERS_NAMED_MAX: usize = 20;
-/// The maximum number of held versions in one report command, about 300 KiB of log.
+/// The maximum number of in-use versions that a node can report in one command. This many take
+/// about 300 KiB in the log.
 pub const HELD_REPORTED_MAX: usize = 10_000;
 /// The maximum number of nodes listed for an ambiguous reference. Two are enough to show the
 /// problem.
 pub const NODES_NAMED_MAX: usize = 5;
-/// A name at least this long that is also a prefix of another object's ID is assumed not to be a
-/// coincidence.
-pub const ALIKE_BYTES_MIN: usize = 8;
-/// The maximum number of volumes, containers and units in a node's report, which caps their names
-/// at 300 KiB.
+/// The minimum length at which a reference is rejected as ambiguous if it is both one object's name
+/// and a prefix of another's ID. Shorter matches happen by chance, so the name wins.
+pub const AMBIGUOUS_NAME_BYTES_MIN: usize = 8;
+/// The maximum number of volumes, containers and units in a node's report, which keeps the total
+/// size of their names under 300 KiB.
 pub const CONSUMERS_MAX: usize = 1_000;
 /// The maximum length of a name or reason in a node's volume report. Unit names are at most 255
 /// bytes.
 pub const CONSUMER_TEXT_BYTES_MAX: usize = 256;
-/// How long a holder may keep an old version before `status` warns. This allows time for a short
-/// rolling update.
+/// How long a task or volume may keep using an old version before `status` warns about it. This
+/// allows time for a short rolling update.
 pub const LAG_WARN_SECS: u64 = 60;
-/// The maximum number of holders shown for one object, about a tenth of a list page.
+/// The maximum number of tasks, volumes, containers and units listed as holding one object's
+/// versions. This many take about a tenth of a list page.
 pub const HOLDERS_SHOWN_MAX: usize = 1_000;
 /// The maximum stored length of a task's last error.
 pub const TASK_ERROR_BYTES_MAX: usize = 1_024;
@@ -279,14 +285,14 @@ pub const TASK_ERROR_BYTES_MAX: usize = 1_024;
 pub const STAMP_AHEAD_NS: u64 = 5_000_000_000;
 /// How long a jump in a single manager's clock must persist before timestamps follow it. This
 /// outlasts a bad adjustment that is quickly corrected.
-pub const CLOCK_JUMP_HOLDS_NS: u64 = 10_000_000_000;
-/// At startup, a clock further ahead of the last timestamp than this is reported as wrong, since a
-/// year of downtime is implausible.
-pub const CLOCK_AWAY_NS: u64 = 365 * 24 * 3_600 * 1_000_000_000;
+pub const CLOCK_JUMP_SETTLE_NS: u64 = 10_000_000_000;
+/// How far the clock may be ahead of the last timestamp at startup before it is reported as wrong.
+/// More than a year of downtime is implausible.
+pub const STARTUP_CLOCK_GAP_NS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000_000;
 /// The timeout for connecting to another node. A slower network is unusable for Raft anyway.
 pub const DIAL_MS_MAX: u64 = 2_000;
-/// How long a returning node waits for each manager to send the manager list. A removed manager
-/// must not be trusted just because the others respond more slowly.
+/// How long a reconnecting node waits for each manager to send its list of managers. Without this
+/// wait, a removed manager could be trusted just because it responded first.
 pub const MANAGER_POLL_MS_MAX: u64 = 2_000;
 /// The delay before redialing a peer after a failure. It limits each kind of connection to 50
 /// attempts per second.
@@ -309,7 +315,7 @@ pub const NODES_MAX: usize = 10_000;
 pub const NODES_FOR_MANAGERS: usize = 1_000;
 /// How long after its certificate expires a node can still re-enroll automatically. This is longer
 /// than a machine is normally left off.
-pub const RETURN_SECS: u64 = 30 * 86_400;
+pub const REENROLL_GRACE_SECS: u64 = 30 * 86_400;
 /// The longest window that an operator can open for a node whose automatic re-enrollment period has
 /// passed.
 pub const REENROLL_SECS_MAX: u64 = 30 * 86_400;
@@ -318,7 +324,8 @@ pub const REMOVED_KEPT_SECS: u64 = 7 * 24 * 3_600;
 /// The number of recent certificate records kept in the state, over a year's worth for a thousand
 /// nodes.
 pub const ISSUED_KEPT: usize = 8_192;
-/// The number of revoked serial numbers to keep, a few for every possible node.
+/// The number of revoked serial numbers to keep, which allows several per node in the largest
+/// cluster.
 pub const REVOKED_KEPT: usize = 65_536;
 /// The maximum number of join tokens besides the two default ones, including recently expired ones.
 /// Each join scans all of them.
@@ -329,16 +336,17 @@ pub const TOKENS_KEPT_SECS: u64 = 7 * 86_400;
 /// The longest configurable lifetime for a join token. For anything longer, use a token with no
 /// expiry.
 pub const TOKEN_TTL_SECS_MAX: u64 = 3_650 * 86_400;
-/// How many entries a new manager may be behind when it becomes a voter. It can catch up on these
+/// How many entries a new manager may be behind when it becomes a voter. It can replicate this many
 /// almost instantly.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// The maximum length of a node's self-reported hostname or version.
 pub const HOST_BYTES_MAX: usize = 255;
-/// The maximum number of authenticated node connections on the node port, a few each for a thousand
-/// nodes. Beyond this limit and those below, the address with the most connections loses its
-/// oldest.
+/// The maximum number of authenticated node connections on the node port, enough for a thousand
+/// nodes with several each. When this or one of the following limits is exceeded, the oldest
+/// connection from the address with the most connections is closed.
 pub const NODE_CONNECTIONS_MAX: usize = 8_192;
-/// The separate connection limit for managers, so that they never compete with other nodes.
+/// The maximum number of connections from managers. They have a separate limit so that other nodes
+/// cannot crowd them out.
 pub const MANAGER_CONNECTIONS_MAX: usize = 1_024;
 /// The maximum number of concurrent handshakes from known nodes' addresses, enough for a thousand
 /// nodes reconnecting at once. Each takes a few milliseconds, unless the peer stalls.
@@ -347,7 +355,7 @@ pub const NODE_HANDSHAKES_MAX: usize = 1_024;
 pub const NODE_HANDSHAKES_EACH_MAX: usize = 256;
 /// The maximum number of concurrent handshakes from managers' addresses.
 pub const MANAGER_HANDSHAKES_MAX: usize = 256;
-/// The maximum number of concurrent handshakes from all other addresses.
+/// The maximum number of concurrent handshakes from addresses that belong to no known node.
 pub const STRANGER_HANDSHAKES_MAX: usize = 256;
 /// The maximum number of bytes that a peer may send during a handshake. Our own nodes send a tenth
 /// of this.
@@ -377,14 +385,15 @@ pub const CALL_KIB: usize = 64;
 pub const MESSAGE_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Milliseconds of silence after which a manager counts as down.
 pub const MANAGER_SILENT_MS: u64 = 3_000;
-/// The number of renewals allowed per node in each window, far more than root CA rotations need.
+/// The number of certificate renewals allowed per node within `RENEWALS_WINDOW_SECS`. This is far
+/// more than root CA rotations need.
 pub const RENEWALS_MAX: u32 = 60;
 pub const RENEWALS_WINDOW_SECS: u64 = 600;
 /// The number of join token slots reserved for root, so that other users cannot exhaust them.
 pub const TOKENS_FOR_ROOT: usize = 100;
-/// The memory budget and task limit are divided by this to get the share reserved for root. The
-/// reserve exceeds what concurrent calls on different managers can overshoot by.
-pub const SHARE_FOR_ROOT: u64 = 10;
+/// One tenth of the memory budget and of the task limit is reserved for root. Concurrent calls on
+/// different managers can overshoot the limit for other users, but by less than this reserve.
+pub const ROOT_RESERVE_DIVISOR: u64 = 10;
 /// How long before a certificate expires to warn that renewal is overdue. Short-lived certificates
 /// use 15% of their lifetime instead, since they are renewed with at least 20% left.
 pub const CERTIFICATE_WARN_SECS: u64 = 14 * 86_400;
@@ -398,14 +407,15 @@ pub const KEY_AFTER_LOCK_DELAY: Duration = Duration::from_secs(4);
 /// How long a command waits for the managers to lock their disks. Locking continues after the
 /// timeout.
 pub const DISK_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the same command waits for unresponsive managers, which may be down or locked.
+/// How long a command that locks the managers' disks waits for unresponsive managers, which may be
+/// down or locked.
 pub const LOCK_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of disk keys per manager. Enabling autolock adds one, and older keys are kept
 /// while audit records still need them.
 pub const DISK_KEYS_MAX: u16 = 64;
 /// How old a cluster must be before a missing backup schedule triggers a warning. This leaves time
 /// to experiment without putting much data at risk.
-pub const BACKUPS_WANTED_AFTER_SECS: u64 = 86_400;
+pub const NO_BACKUPS_WARN_SECS: u64 = 86_400;
 /// How long a root CA rotation waits for an unresponsive node. This is longer than a restart takes.
 pub const ROOT_GRACE_SECS: u64 = 30;
 /// The timeout for each external CA URL to issue a certificate, as in Swarm.
@@ -417,7 +427,7 @@ pub const STORED_CERTIFICATE_WARN_SECS: u64 = 30 * 86_400;
 pub const CERTIFICATE_LIFETIME_SECS_MAX: u64 = 3_650 * 86_400;
 /// How long before the root CA expires to start warning.
 pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
-/// How long a leader can be silent before it counts as lost. This is the maximum length of two
+/// How long a leader can be silent before it counts as lost. This leaves enough time for two
 /// elections.
 pub const LEADER_SILENT_MS: u64 = 2_000;
 /// How long `status`, readiness and metrics wait for a linearizable read. This is long enough for
@@ -426,8 +436,8 @@ pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS
 /// How long a status request waits for the other managers' reports, far longer than they normally
 /// need.
 pub const PEER_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long those reports are cached, since a metrics scraper and an operator may ask at the same
-/// time.
+/// How long the other managers' status reports are cached. A metrics scraper and an operator may
+/// request them at the same time.
 pub const REPORT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The maximum number of warnings accepted from another manager, and the maximum length of each
 /// line. Both are several times what is needed.
@@ -437,7 +447,8 @@ pub const REPORT_TEXT_CHARS_MAX: usize = 1_000;
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a starting manager waits for its peers' reports of removals before it takes part in Raft.
 pub const START_PROBE_MAX: Duration = Duration::from_secs(2);
-/// How long the leader waits for a round of heartbeats before it changes the voters.
+/// How long the leader waits for a round of heartbeats before it changes the voters. A member that
+/// has been silent for this long counts as unresponsive.
 pub const RESPONSIVE_MS: u64 = 1_000;
 /// The maximum number of backup recipients, far more than a team and its escrow keys need.
 pub const BACKUP_RECIPIENTS_MAX: usize = 100;
@@ -479,11 +490,11 @@ pub const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub const CLOCK_OFFSET_TTL: Duration = Duration::from_secs(30);
 /// The clock offset that triggers a warning. NTP stays far below this.
 pub const CLOCK_WARN_NS: u64 = 1_000_000_000;
-/// The clock offset at which the warning becomes urgent. It is twice what a timestamp may run
-/// ahead, and larger offsets eventually make joins fail.
+/// The clock offset at which the warning becomes urgent. It is twice `STAMP_AHEAD_NS`. Much larger
+/// offsets also prevent nodes from joining.
 pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
-/// The longest interval between checks for certificate renewal, since clocks get adjusted and
-/// machines sleep.
+/// The longest interval between checks for certificate renewal. One long timer would be unreliable,
+/// because clocks get adjusted and machines sleep.
 pub const RENEW_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 /// The retry delay after a renewal failed or could not be decided yet.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
@@ -496,10 +507,11 @@ pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
 
 /// How often a node checks that its Docker Engine is responding.
 pub const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The timeout for that check. An engine that is slower than this is effectively stuck.
+/// The timeout for checking that the Docker Engine is responding. An engine that is slower than
+/// this is effectively stuck.
 pub const ENGINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an engine can be unresponsive before it stops getting containers. Most restart faster
-/// than this.
+/// How long an engine can be unresponsive before no new containers are scheduled on it. Most engine
+/// restarts take less time.
 pub const ENGINE_SILENT: Duration = Duration::from_secs(5);
 
 /// How many tasks in a slot must fail in a row, each within `CRASH_WITHIN_NS` of starting, to
@@ -515,7 +527,7 @@ pub const TASK_MISSING_NS: u64 = 60_000_000_000;
 /// This allows for pulling the image.
 pub const TASK_STARTING_NS: u64 = 600_000_000_000;
 
-/// The maximum number of nodes listed in one warning. The rest are only counted.
+/// The maximum number of nodes named in the warning about unresponsive Docker Engines.
 pub const ENGINES_NAMED_MAX: usize = 10;
 
 /// The worker heartbeat interval, as in Swarm.
@@ -524,10 +536,11 @@ pub const WORKER_BEAT: Duration = Duration::from_secs(5);
 pub const WORKER_BEAT_SPREAD: Duration = Duration::from_millis(500);
 /// The number of missed heartbeats after which a worker is down, as in Swarm.
 pub const WORKER_BEATS_MISSED_MAX: u32 = 3;
-/// The higher limit after a leader change, while workers find the new leader, as in Swarm.
+/// The number of heartbeats that a worker may miss after a leader change, as in Swarm. It is higher
+/// than usual because workers must first find the new leader.
 pub const WORKER_BEATS_MISSED_AT_FIRST: u32 = 6;
 /// The number of sessions that a node may open within `SESSIONS_WINDOW`, as in Swarm.
-pub const SESSIONS_BEGUN_MAX: u32 = 3;
+pub const SESSIONS_OPENED_MAX: u32 = 3;
 /// The window for the session rate limit, as in Swarm.
 pub const SESSIONS_WINDOW: Duration = Duration::from_secs(8);
 /// The timeout for a worker's calls, including opening a session, and for a follower's calls to the
@@ -535,7 +548,7 @@ pub const SESSIONS_WINDOW: Duration = Duration::from_secs(8);
 pub const WORKER_CALL_MAX: Duration = Duration::from_secs(5);
 /// The initial retry delay when a worker cannot reach any manager, as in Swarm.
 pub const SESSION_RETRY_FIRST: Duration = Duration::from_millis(100);
-/// The maximum retry delay, as in Swarm.
+/// The maximum retry delay when a worker cannot reach any manager, as in Swarm.
 pub const SESSION_RETRY_MAX: Duration = Duration::from_secs(8);
 /// The maximum size of the machine labels that a worker reports. Every manager keeps each node's
 /// record in memory.
@@ -543,8 +556,8 @@ pub const MACHINE_LABEL_BYTES_MAX: usize = 4 * 1024;
 /// The maximum size of a message between a node and the managers. Certificates and node
 /// descriptions are far smaller.
 pub const NODE_MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// The maximum size of a message with a node's tasks and values. A message counts as full at half
-/// this size, which leaves room for one more value.
+/// The maximum size of a message with a node's tasks and values. The sender stops adding values
+/// once a message reaches half this size, so the last value always fits.
 pub const ASSIGNMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The buffer size in each direction for a connection that is forwarded to the leader.
 pub const SPLICE_BYTES: usize = 4 * 1024;
@@ -553,7 +566,7 @@ pub const SPLICE_STALLS_MAX: Duration = Duration::from_secs(10);
 /// The maximum size of the manager list. Each manager takes about 200 bytes with its keys, plus its
 /// key rollovers.
 pub const MANAGER_LIST_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of managers that a worker is sent and remembers.
+/// The maximum number of managers in the list that a worker receives and stores.
 pub const MANAGERS_LISTED_MAX: usize = 64;
 
 #[cfg(test)]
@@ -580,6 +593,6 @@ mod tests {
             let number: String = line.chars().filter(char::is_ascii_digit).collect();
             assert!(value == documented && number.starts_with(&documented.to_string()), "{line}");
         }
-        assert_eq!((RETURN_SECS / day, TOKEN_TTL_SECS_MAX / day), (30, 3_650));
+        assert_eq!((REENROLL_GRACE_SECS / day, TOKEN_TTL_SECS_MAX / day), (30, 3_650));
     }
 }

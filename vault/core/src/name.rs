@@ -105,7 +105,6 @@ impl Folded {
         if is_folded { Self(text.into()) } else { Self(text.to_lowercase().into()) }
     }
 
-    /// Returns the lowercase string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -160,12 +159,10 @@ impl Target {
         Ok(Self(text.into()))
     }
 
-    /// Returns whether the path is absolute.
     pub fn is_absolute(&self) -> bool {
         self.0.starts_with('/')
     }
 
-    /// Returns the path as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -195,7 +192,6 @@ impl VariableName {
         if fits { Ok(Self(text.into())) } else { Err(VariableNameError) }
     }
 
-    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }

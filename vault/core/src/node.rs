@@ -47,7 +47,7 @@ pub enum Availability {
 pub enum NodeStatus {
     /// The node has not been heard from since it joined.
     Unknown,
-    /// The node has stopped responding, and its tasks run elsewhere.
+    /// The node has stopped responding, and its tasks are rescheduled on other nodes.
     Down,
     Ready,
 }
@@ -55,7 +55,7 @@ pub enum NodeStatus {
 /// The state of a node's certificate and trusted root CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTrust {
-    /// The generation of the root CA that issued its certificate.
+    /// The generation of the root CA that issued the node's certificate.
     pub issuer: Generation,
     /// When the node was asked to renew its certificate, in Unix seconds.
     pub asked_secs: Option<u64>,
@@ -79,7 +79,8 @@ impl Default for NodeTrust {
     }
 }
 
-/// How many keys can authenticate a node at once: the last one seen, and one issued after it.
+/// How many keys can authenticate a node at once: the key that it last used, and a newer one that
+/// it was issued a certificate for.
 pub const PINS_MAX: usize = 2;
 
 /// The details that a node reports about its machine.
@@ -170,8 +171,8 @@ pub fn is_one_word(text: &str) -> bool {
 /// worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Engine {
-    /// The exact bytes of its latest certificate request. The engine accepts only a certificate for
-    /// that request.
+    /// The exact bytes of the engine's latest certificate request. The engine accepts only a
+    /// certificate for that request.
     pub request: Vec<u8>,
 }
 
@@ -181,22 +182,23 @@ pub struct Node {
     pub id: NodeId,
     pub meta: Meta,
     pub hostname: String,
-    /// `Manager` from a promotion until its demotion has finished. Whether the node has a vote in
-    /// between is recorded in Raft's membership.
+    /// The node's role. It is `Manager` from the moment the node is promoted until its demotion has
+    /// finished. Raft's membership records whether the node actually has a vote.
     pub role: Role,
     pub availability: Availability,
     /// The node's advertised address, as "IP:PORT".
     pub addr: String,
     /// The version of the node's daemon.
     pub engine_version: String,
-    /// The highest feature level that its daemon supports.
+    /// The highest feature level that the node's daemon supports.
     pub level: Level,
     pub labels: Labels,
     pub status: NodeStatus,
     /// The node's Raft ID while it is a manager. IDs are never reused, even by the same node.
     pub raft_id: Option<u64>,
     pub seat: Seat,
-    /// The keys that authenticate the node: the last one seen, and one issued after it.
+    /// The keys that authenticate the node: the key that it last used, and a newer one that it was
+    /// issued a certificate for.
     pub pins: Vec<KeyPin>,
     /// The node's latest certificate, in PEM.
     pub certificate: String,
@@ -205,10 +207,11 @@ pub struct Node {
     /// The join token that the node used, unless it was a default token.
     pub token: Option<TokenId>,
     pub machine: Machine,
-    /// `None` as long as the node reports the same attributes that were initially trusted without
-    /// confirmation. An empty hostname means that nothing was ever confirmed.
+    /// The placement attributes that are trusted for this node. `None` if the node was trusted
+    /// without confirmation and its attributes have not changed since. An empty hostname means that
+    /// nothing has been confirmed yet.
     pub confirmed: Option<ConfirmedAttributes>,
-    /// `None` for a node that runs `cofferd`.
+    /// The state of a node that is a stock Docker Engine, or `None` if the node runs `cofferd`.
     pub engine: Option<Engine>,
     pub trust: NodeTrust,
 }
@@ -255,7 +258,7 @@ impl Node {
     }
 
     /// Returns whether a key authenticates this node.
-    pub fn is_proven_by(&self, pin: KeyPin) -> bool {
+    pub fn accepts_key(&self, pin: KeyPin) -> bool {
         self.pins.contains(&pin)
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-/// A planted bug.
+/// A deliberate bug that a test can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     AcknowledgedBeforeFlush,

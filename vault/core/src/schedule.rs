@@ -69,8 +69,8 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
     planner.plan
 }
 
-/// Picks the service to plan first. The choice varies, because a service whose tasks keep failing
-/// could otherwise fill every plan.
+/// Picks the service to plan first. The choice varies, because a plan has a size limit and a
+/// service whose tasks keep failing could otherwise starve the others.
 fn first_in_plan(state: &State, count: usize) -> usize {
     if state.tasks().len() < TASK_CHANGES_MAX / 2 {
         return 0;
@@ -106,7 +106,7 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
 struct Slot<'a> {
     number: u64,
     node: Option<NodeId>,
-    /// Ordered from oldest to newest.
+    /// The slot's tasks, from oldest to newest.
     tasks: Vec<&'a Arc<Task>>,
 }
 
@@ -157,8 +157,8 @@ impl<'a> Planner<'a> {
     fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
         let (task, placement) = (&service.spec.task, &service.spec.placement);
         let held = || (self.state.initial_versions(task), self.state.values_changed_at(task));
-        // Our own nodes update a task's values in place, but a task on a stock engine must be
-        // replaced.
+        // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
+        // must be replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
         let is_live = matches!(task.follow, Follow::Live(_));
         let follows = task.follow == Follow::Restart
@@ -188,7 +188,8 @@ impl<'a> Planner<'a> {
         }
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
-            // A job keeps its tasks on an unavailable node. Otherwise it would run there again.
+            // Keep a global job's tasks even if their node is unavailable. Otherwise, the job would
+            // run again when the node returns.
             let stays = || {
                 self.eligibility_for(service, task.node) == NodeEligibility::Keeps
                     || spec.is_job() && self.state.node(task.node).is_some()
@@ -257,7 +258,7 @@ impl<'a> Planner<'a> {
         for task in slot.live() {
             match self.eligibility_for(service, task.node) {
                 NodeEligibility::Gone => self.push(TaskChange::Orphan(task.id)),
-                // If the node comes back, it will stop the task.
+                // Mark the task for shutdown, so that the node stops it if it comes back.
                 NodeEligibility::Lost => self.desire(task, TaskState::Shutdown),
                 NodeEligibility::Draining => {
                     self.desire(task, TaskState::Shutdown);

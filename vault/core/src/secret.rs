@@ -59,10 +59,10 @@ impl fmt::Display for VersionRef {
     }
 }
 
-/// One immutable value.
+/// One immutable version of a secret's or config's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Starts at 1 and is never reused.
+    /// The version number, which starts at 1 and is never reused.
     pub number: u32,
     pub created_at: Timestamp,
     pub sealed: Sealed,
@@ -107,11 +107,13 @@ pub struct Versioned {
     pub meta: Meta,
     pub name: SecretName,
     pub labels: Labels,
-    /// Ordered by number, never empty.
+    /// The retained versions, ordered by number. There is always at least one.
     pub versions: Versions,
-    /// Invariants: `current` is always present, and every label points to a retained version.
+    /// The version labels, such as `current` and `previous`. These are unrelated to the object's
+    /// key-value `labels`. `current` is always present, and every version label points to a
+    /// retained version.
     pub tags: Tags,
-    /// Records when labels were moved away from versions.
+    /// The log indexes at which version labels stopped pointing to each version.
     pub moves: Moves,
     /// The next version number, which is higher than any used before.
     pub next: u32,
@@ -194,7 +196,8 @@ impl Versioned {
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
     pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
-        // For canary tasks, `current` resolved to the pending version.
+        // Canary tasks were reading the pending version in place of `current`. If that canary was
+        // abandoned, record it as a move of `current` away from that version.
         let canary_version = before.canary_version().filter(|number| {
             ![self.canary_version(), Some(self.current())].contains(&Some(*number))
         });

@@ -78,7 +78,7 @@ pub struct ServiceSpec {
     pub rollback: UpdateRules,
 }
 
-/// An error from validating a service spec.
+/// The reason that a service spec is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error(
@@ -247,8 +247,9 @@ impl ServiceSpec {
         self.placement.admits(node) && self.trusts(node) && self.has_runner_on(node)
     }
 
-    /// Returns whether a node may receive the service's secrets. It may not if it only matches the
-    /// placement through self-reported attributes.
+    /// Returns whether a node may receive the service's secrets. A node is not trusted with them if
+    /// the placement constraints depend on attributes that it reported itself and that no operator
+    /// has confirmed.
     pub fn trusts(&self, node: &Node) -> bool {
         !self.task.reads_secrets() || self.placement.is_confirmed_for(node)
     }
@@ -357,9 +358,9 @@ impl TaskSpec {
         Ok(self.validate_targets()?)
     }
 
-    /// Rejects links that the engine cannot create safely. It cannot create a link in a read-only
-    /// container, and a link inside a mount would modify files that belong to the host or to other
-    /// containers.
+    /// Rejects symlinks to secrets and configs that the engine cannot create safely. It cannot
+    /// create a link in a read-only container, and a link inside a mount would modify files that
+    /// belong to the host or to other containers.
     pub fn validate_links(&self, options: &ContainerOptions) -> Result<(), SpecError> {
         for grant in self.files() {
             let Some(path) = grant.link() else { continue };
@@ -419,11 +420,11 @@ pub struct Service {
     pub previous: Option<Arc<ServiceSpec>>,
     /// The most recent rolling update.
     pub update: Option<Update>,
-    /// The caller who replaced `previous`, unless it was root. An automatic rollback needs their
-    /// rights.
+    /// The caller who made the last change, or `None` if it was root. An automatic rollback is
+    /// checked against this caller's permissions.
     pub changed_by: Option<SubjectName>,
-    /// The broadest name pattern, other than `*`, among the bindings that covered the service when
-    /// it last changed.
+    /// The team that the service belongs to. This is the broadest name pattern, other than `*`,
+    /// among the bindings that covered the service when it last changed.
     pub team: Option<Names>,
 }
 

@@ -90,15 +90,16 @@ pub struct State {
     index: u64,
     /// The index of the last entry that changed a node, service or task. The scheduler watches it.
     workload_index: u64,
-    /// The index of the last entry that moved a version label. Secret delivery watches it.
+    /// The index of the last entry that changed an existing secret or config, for example by moving
+    /// a version label. The code that delivers secrets to nodes watches this index.
     delivery_index: u64,
-    /// The epoch that new values are sealed under.
+    /// The epoch of the data key that is used to seal new values.
     epoch: Epoch,
     /// The requested epoch. It is ahead of `epoch` while a requested rotation has not yet started.
     wanted_epoch: Epoch,
     /// The oldest epoch that any value may still be sealed under.
     oldest_epoch: Epoch,
-    /// Identifies the current epoch's key, if its digest was recorded.
+    /// The digest of the current epoch's data key, if it was recorded.
     key_digest: Option<KeyDigest>,
     pending_actions: PendingActions,
     cluster: Option<Arc<Cluster>>,
@@ -116,7 +117,7 @@ pub struct State {
     /// The subject that started each running canary, unless it was root.
     canary_authors: OrdMap<ObjectId, SubjectName>,
     services: Table<Service>,
-    /// An index from each secret to the services whose current spec refers to it.
+    /// An index from each secret or config to the services whose current spec refers to it.
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
     volume_reports: VolumeReports,
@@ -224,8 +225,7 @@ impl State {
             self.canary_authors.extend(canaries);
         }
         let outcome = acted.unwrap_or_else(Outcome::Refused);
-        let is_answer =
-            !matches!(&outcome, Outcome::Refused(refusal) if refusal.is_sealed_too_late());
+        let is_answer = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
         if let Some(id) = command.request.filter(|_| is_answer) {
             self.requests.remember(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
@@ -266,14 +266,14 @@ impl State {
         cluster.configure(change);
         (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
         stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
-        // The scheduler may need to prune task history.
+        // Wake the scheduler, because the new settings may require it to prune task history.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
     fn want_epoch_after(&mut self, epoch: Epoch) -> Outcome {
         let next = Epoch(epoch.0.saturating_add(1));
-        // A request made while a rotation is in progress does not start another one.
+        // Ignore the request if a data key rotation is already in progress.
         if epoch == self.epoch && self.oldest_epoch == self.epoch {
             self.wanted_epoch = self.wanted_epoch.max(next);
         }
@@ -288,8 +288,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Switches to a newer epoch. The current epoch and older ones are ignored, because the request
-    /// may refer to a different key with the same number.
+    /// Switches to a newer epoch. A request for the current epoch or an older one is ignored,
+    /// because it may refer to a different key that has the same epoch number.
     fn use_epoch(&mut self, next: UseEpoch) {
         let UseEpoch { epoch, digest, fulfils } = next;
         if epoch > self.epoch {
@@ -310,7 +310,7 @@ impl State {
         let id = cluster.id.object();
         let raised = Cluster { meta, level, level_version, ..Cluster::clone(cluster) };
         self.cluster = Some(Arc::new(raised));
-        // The new level may enable more features on nodes.
+        // Wake the watchers, because the new level may enable more features on nodes.
         self.workload_index = stamp.index;
         stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
     }

@@ -23,7 +23,7 @@ use value::Value;
 /// The only supported template driver.
 pub const DRIVER: &str = "golang";
 
-/// Parsing a byte costs this many times as much as copying it.
+/// The cost of parsing one byte, relative to the cost of copying it.
 const PARSE_COST: usize = 4;
 
 /// An error for an unknown template driver. Swarm accepts any name, and the tasks then fail to
@@ -96,7 +96,7 @@ pub enum Fault {
     Tokens,
     #[error("nested more than {TEMPLATE_DEPTH_MAX} levels deep")]
     Deep,
-    #[error("rendering the task's templates takes more than {} MiB of work", TEMPLATE_WORK_MAX >> 20)]
+    #[error("rendering the task's templates exceeds the limit of {} MiB of work", TEMPLATE_WORK_MAX >> 20)]
     Work,
 }
 
@@ -159,7 +159,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Parses a template.
+    /// Parses a template without charging a work budget.
     pub fn parse(text: &[u8]) -> Result<Self, TemplateError> {
         let (nodes, named) = parse::parse(scan::scan(text)?)?;
         Ok(Self { nodes, named })
@@ -172,14 +172,15 @@ impl Template {
         Self::parse(text)
     }
 
-    /// Renders the template. Without `answers`, only the subject's fields are available.
+    /// Renders the template. If `answers` is `None`, the template can use the task's and node's
+    /// fields, but not `secret`, `config` or `env`.
     pub fn render(
         &self,
         subject: &Subject<'_>,
         answers: Option<&mut TemplateResolver<'_>>,
         work: &WorkBudget,
     ) -> Result<Vec<u8>, TemplateError> {
-        // Building the subject's value copies the labels.
+        // Charge for the service's labels, because they are copied into the template's input.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
         Run::of(&self.named, answers, work).fill(&self.nodes, subject.value())

@@ -1,7 +1,8 @@
 //! A token bucket that allows a burst and then refills at a fixed rate. Work that cannot be
 //! rejected may overdraw it.
 
-/// A backward jump of at least this many seconds means that the clock was set back.
+/// How far time must move backward to count as a clock adjustment. Smaller steps are treated as
+/// clock readings that arrived out of order.
 const REORDERED_SECS: u64 = 60;
 
 /// A bucket's capacity and refill rate.
@@ -12,7 +13,6 @@ pub struct Rate {
     pub every_secs: u64,
 }
 
-/// A token bucket rate limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenBucket {
     rate: Rate,
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_bursts_then_refills_and_repays_debt_first() {
+    fn bucket_allows_bursts_and_refills_after_being_overdrawn() {
         let mut bucket = TokenBucket::new(Rate { burst: 3, every_secs: 10 }, 100);
         let mut taken = |now_secs| {
             let all = (0..10).take_while(|_| {

@@ -17,7 +17,8 @@ use zeroize::Zeroizing;
 const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// A complete body that is wiped on drop. The chunks that it arrived in are owned by hyper.
+/// A complete response body, which is wiped on drop. The original chunks belong to hyper, so this
+/// type does not wipe them.
 pub type Body = Zeroizing<Vec<u8>>;
 
 /// An error from an HTTP request.
@@ -60,7 +61,7 @@ pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Body, HttpErro
         }
         parts.push(part);
     }
-    // Allocate once, because a growing buffer would leave copies behind.
+    // Allocate once, because a growing buffer would leave copies of the data in freed memory.
     Ok(Zeroizing::new(parts.concat()))
 }
 

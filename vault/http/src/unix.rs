@@ -162,7 +162,7 @@ impl Local {
     }
 }
 
-/// Reads a whole body, up to the size that Docker needs.
+/// Reads a whole response body of at most `RESPONSE_BYTES_MAX` bytes.
 pub async fn read(body: Incoming) -> Result<Body, LocalError> {
     Ok(crate::read(body, RESPONSE_BYTES_MAX).await?)
 }

@@ -1,4 +1,4 @@
-//! Calls to other nodes.
+//! The gRPC clients for calling other nodes.
 
 pub mod audit;
 pub mod ca;

@@ -1,6 +1,6 @@
-//! The control loops that keep the cluster in its desired state. Each has its own file, and this
-//! module has the driver that they share. The driver waits for the watched state to change, runs a
-//! step, records the result and retries after a failure.
+//! The control loops that keep the cluster in its desired state. Each controller has its own file,
+//! and this module contains the driver that they share. The driver waits for the watched state to
+//! change, runs a step, records the result and retries after a failure.
 
 pub mod audit_heads;
 pub mod backup_schedule;
@@ -30,16 +30,16 @@ use tokio::time::{sleep, timeout};
 
 use crate::manager::Manager;
 
-/// The time to run a controller again after a successful step.
+/// The condition for running a controller again after a successful step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Immediately, because the step may have created more work.
+    /// Run again immediately, because the step may have created more work.
     Now,
-    /// When the watched state or the leadership changes.
+    /// Run again when the watched state or the leadership changes.
     Change,
-    /// Like `Change`, but after this delay at the latest.
+    /// Run again on a change, as with `Change`, or after this delay if nothing changes.
     Within(Duration),
-    /// After this delay, regardless of changes.
+    /// Run again after this delay, regardless of changes.
     After(Duration),
 }
 
@@ -55,7 +55,8 @@ pub trait Controller: Send + Sync + 'static {
 
     fn watched(&self, state: &State) -> Self::Watched;
 
-    /// Examines a view and does any pending work. Most controllers only act on the leader.
+    /// Examines a view of the cluster state and does any pending work. Most controllers do nothing
+    /// unless this manager is the leader.
     fn step(
         &mut self,
         manager: &Arc<Manager>,

@@ -1,5 +1,5 @@
-//! A manager: it turns checked requests into commands, and runs the loops that keep the cluster
-//! in its desired state.
+//! The manager, which turns validated requests into commands and runs the control loops that keep
+//! the cluster in its desired state.
 
 pub mod client;
 pub mod controllers;

@@ -77,16 +77,16 @@ use coffer_tls::{Dialer, Tls, TlsError};
 use parking_lot::Mutex;
 
 use controller_status::Controllers;
-use disk_lock::Locking;
+use disk_lock::DiskLock;
 use growth::InFlightGrowth;
 use issuer_keys::IssuerKeys;
 use meters::Meters;
 use node_sessions::Sessions;
 use rate_limit::RateLimits;
 use reports::Reports;
-use turns::Turns;
+use turns::QueueSlots;
 
-pub use access::{AccessError, Guess, ReadValue};
+pub use access::{AccessError, GuessCharge, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
 pub use autolock::{LockingError, UnlockKeys};
 pub use coffer_storage::diskkey::Locked;
@@ -99,7 +99,7 @@ pub use issuer_keys::FetchError;
 pub use logins::{JwtLoginError, SetIssuerError};
 pub use peer_key::PeerKeyError;
 pub use peer_probe::Probes;
-pub use rate_limit::Limited;
+pub use rate_limit::RateLimitKind;
 pub use roots::{
     RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
 };
@@ -114,8 +114,9 @@ pub(crate) const AUDIT: &str = "audit";
 /// The files that record the newest segment of the Raft log and of the audit log.
 pub(crate) const LOG_MARK: &str = "log.mark";
 pub(crate) const AUDIT_MARK: &str = "audit.mark";
-/// How often to try sealing a value while its version number or the data key keeps changing.
-const SEAL_TRIES: usize = 10;
+/// The maximum number of attempts to seal a value if its version number or the data key keeps
+/// changing.
+const SEAL_ATTEMPTS: usize = 10;
 
 /// An error from starting a manager.
 #[derive(Debug, thiserror::Error)]
@@ -134,9 +135,9 @@ pub enum ManagerError {
     Keyring(#[from] KeyringError),
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("audit")]
+    #[error("cannot open the audit log")]
     Audit(#[source] LogError),
-    #[error("identity")]
+    #[error("cannot load this manager's certificate and keys")]
     Identity(#[source] TlsError),
     #[error(transparent)]
     Start(#[from] StartError),
@@ -174,7 +175,7 @@ pub enum CallError {
 /// A request's caller and deduplication ID.
 #[derive(Clone, Debug, Default)]
 pub struct RequestContext {
-    /// `None` for the cluster's own requests, which are always allowed.
+    /// The caller, or `None` for the cluster's internal requests, which are always allowed.
     pub actor: Option<Actor>,
     pub request: Option<RequestId>,
     pub audited: Option<Arc<AuditContext>>,
@@ -197,7 +198,6 @@ pub struct Limits {
     pub space: Space,
     pub log: log::Options,
     pub audit: Settings,
-    /// The manager's metrics.
     pub meters: Arc<Meters>,
 }
 
@@ -220,12 +220,12 @@ pub struct Manager {
     tls: Arc<Tls>,
     dialer: Arc<Dialer>,
     audit: Audit,
-    locking: Locking,
+    locking: DiskLock,
     space: Space,
     memory_budget: u64,
     prefix_share: u8,
     under_way: InFlightGrowth,
-    turns: Turns,
+    turns: QueueSlots,
     meters: Arc<Meters>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
@@ -257,7 +257,7 @@ impl Manager {
             tracing::warn!(
                 file = torn.file,
                 offset = torn.offset,
-                "the log's last batch was incomplete and never acknowledged: it was discarded"
+                "the log's last batch was incomplete and never acknowledged, so it was discarded"
             );
         }
         Ok(Some(manager))
@@ -275,9 +275,9 @@ impl Manager {
         let (disk_key, context) = (Arc::new(disk_key), membership.context());
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
-        let log_place = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
+        let log_location = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
         let audit = audit::open(&folder, &log_key, limits.audit)?;
-        let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));
+        let locking = DiskLock::new(Arc::clone(&folder), Arc::clone(&disk_key));
         let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
         let consensus = Consensus::start(ConsensusOptions {
             cluster: membership.cluster,
@@ -286,7 +286,7 @@ impl Manager {
             dialer: Arc::clone(&dialer),
             keys: Arc::clone(&keys),
             log_key,
-            log_place,
+            log_location,
             log_options: limits.log,
             snapshot_folder,
             audit: audit.clone(),
@@ -308,7 +308,7 @@ impl Manager {
             memory_budget,
             prefix_share,
             under_way: InFlightGrowth::default(),
-            turns: Turns::default(),
+            turns: QueueSlots::default(),
             meters,
             sessions: Sessions::default(),
             renewals: Mutex::default(),
@@ -320,7 +320,6 @@ impl Manager {
         })
     }
 
-    /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
         self.membership.node
     }
@@ -330,17 +329,14 @@ impl Manager {
         &self.space
     }
 
-    /// Returns the memory budget for secrets, configs and services, in bytes.
     pub fn memory_budget(&self) -> u64 {
         self.memory_budget
     }
 
-    /// Returns the status of the controllers.
     pub fn controllers(&self) -> &Controllers {
         &self.controllers
     }
 
-    /// Returns the manager's metrics.
     pub fn meters(&self) -> &Meters {
         &self.meters
     }
@@ -360,7 +356,6 @@ impl Manager {
         &self.sessions
     }
 
-    /// Returns the other managers' status reports.
     pub fn reports(&self) -> &Reports {
         &self.reports
     }
@@ -370,17 +365,14 @@ impl Manager {
         &self.dialer
     }
 
-    /// Returns the consensus handle, for callers that watch views.
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 
-    /// Returns the data keys.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// Returns the audit log.
     pub fn audit(&self) -> &Audit {
         &self.audit
     }
@@ -446,7 +438,7 @@ impl Manager {
         action: Action,
     ) -> Result<Changed, CallError> {
         self.require_room()?;
-        // The level only rises, so anything that the current view allows stays allowed.
+        // The feature level never decreases, so checking against a stale view is safe.
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
@@ -478,7 +470,7 @@ impl Manager {
         Changed::of(index, outcome)
     }
 
-    /// Returns the rights of a request's caller in the given state.
+    /// Returns the permissions that a request's caller has in the given state.
     pub fn rights(&self, state: &State, context: &RequestContext) -> Rights {
         state.rights(context.actor.as_ref(), self.now())
     }
@@ -489,7 +481,8 @@ impl Manager {
         self.consensus.with_state(|state| state.rights(actor, now))
     }
 
-    /// Rejects an action early if the caller lacks a right. Applying it checks again.
+    /// Rejects an action before it is proposed if the caller lacks permission. The check is
+    /// repeated when the action is applied.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
         let judge = || {
             let (actor, now) = (context.actor.as_ref(), self.now());
@@ -500,7 +493,7 @@ impl Manager {
         if context.actor.is_none() || judge().is_ok() {
             return Ok(());
         }
-        // The right may have just been granted through another manager.
+        // Catch up and check again, in case another manager has just granted the permission.
         Box::pin(self.catch_up()).await?;
         Ok(judge()?)
     }
@@ -552,7 +545,8 @@ impl Manager {
         Ok(value)
     }
 
-    /// Decrypts one of the cluster's own values. Handles older views like `open_version`.
+    /// Decrypts one of the cluster's internal values, such as a join token. Like `open_version`, it
+    /// falls back to the re-encrypted copy if the data key has been destroyed.
     pub fn open_own(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
         let opened = self.open_own_as(cluster, kind);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
@@ -565,7 +559,8 @@ impl Manager {
         self.open_plain(&Cluster::seal_context(cluster.id, kind), sealed)
     }
 
-    /// Decrypts a root CA's key, if it is still stored. Handles older views like `open_version`.
+    /// Decrypts a root CA's private key, if it is still stored. Like `open_version`, it falls back
+    /// to the re-encrypted copy if the data key has been destroyed.
     pub(crate) fn open_root(
         &self,
         cluster: &Cluster,

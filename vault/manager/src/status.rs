@@ -1,4 +1,4 @@
-//! A manager's errors as gRPC statuses.
+//! Converts a manager's errors to gRPC statuses.
 
 use coffer_audit::code_of;
 use coffer_core::state::command::{ObjectKind, Refusal};
@@ -8,11 +8,12 @@ use tonic::{Code, Status};
 
 use crate::manager::{AccessError, CallError, JwtLoginError, SetIssuerError, ValueError};
 
-/// Returns the status of a refused command.
+/// Returns the gRPC status for a rejected command.
 pub fn of_refusal(refusal: &Refusal) -> Status {
     let code = code_of(refusal);
     let text = match refusal {
-        // Swarm's text for services differs from the one for secrets.
+        // Swarm uses a different message for duplicate service names than for duplicate secret
+        // names.
         Refusal::NameTaken { kind: ObjectKind::Service, .. } => {
             format!("name conflicts with an existing object: {refusal}")
         }
@@ -33,7 +34,7 @@ fn of_propose(error: &ProposeError) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// Returns the status of a failed call.
+/// Returns the gRPC status for a failed call.
 pub fn of_manager_call(error: &CallError) -> Status {
     match error {
         CallError::Refused(refusal) => of_refusal(refusal),
@@ -74,7 +75,7 @@ impl From<SetIssuerError> for Status {
         match error {
             SetIssuerError::Call(error) => error.into(),
             SetIssuerError::Fetch(_) => Self::failed_precondition(format!(
-                "{}. Check --url and --ca; if the managers cannot reach it, give its keys with --keys FILE",
+                "{}. Check --url and --ca; if the managers cannot reach the issuer, provide its keys with --keys FILE",
                 chain(&error)
             )),
         }

@@ -1,4 +1,4 @@
-//! A manager for unit tests.
+//! Helpers that create a manager for unit tests.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use coffer_testkit::TestFolder;
 
 use crate::manager::{ClusterInitOptions, Limits, Manager, init_cluster};
 
-/// Small limits, with a memory budget of 1 MiB.
+/// Returns small resource limits, with a memory budget of 1 MiB.
 pub(crate) fn limits(path: &Path) -> Limits {
     let space = Space::watch(path.to_owned()).unwrap();
     let log =
@@ -23,12 +23,12 @@ pub(crate) fn limits(path: &Path) -> Limits {
     }
 }
 
-/// Creates a cluster of one manager.
+/// Creates a cluster with a single manager.
 pub(crate) async fn manager(folder: &TestFolder) -> Manager {
-    let founding = ClusterInitOptions {
+    let options = ClusterInitOptions {
         hostname: "h".into(),
         addr: "192.0.2.1:2377".into(),
         ..ClusterInitOptions::default()
     };
-    init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap()
+    init_cluster(folder.path(), options, limits(folder.path())).await.unwrap()
 }

@@ -14,10 +14,10 @@ pub struct WipingAllocator;
 /// The underlying allocator for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heap {
-    /// Fast, because each thread caches free blocks. Rounds up to one of four size classes per
-    /// power of two.
+    /// jemalloc, which is fast because each thread caches free blocks. It rounds sizes up to one of
+    /// four size classes per power of two.
     Jemalloc,
-    /// Rounds up to a multiple of 16 bytes.
+    /// The C library's allocator, which rounds sizes up to a multiple of 16 bytes.
     System,
 }
 
@@ -88,7 +88,8 @@ unsafe impl GlobalAlloc for WipingAllocator {
         }
     }
 
-    /// Avoids the underlying `realloc`, which may move the block without wiping the old bytes.
+    /// Allocates a new block, copies the contents, and wipes the old block. The underlying
+    /// `realloc` is not used, because it may move the block without wiping the old bytes.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         // SAFETY: the caller guarantees that the size is nonzero and valid for the alignment.
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
@@ -120,9 +121,9 @@ pub(crate) unsafe fn wipe(block: *mut u8, size: usize) {
     }
 }
 
-/// The size from which only resident pages are wiped. Libraries allocate buffers of many megabytes
-/// and use only the start, and faulting in the rest just to wipe it would cost more than the real
-/// work.
+/// For blocks of at least this size, only resident pages are wiped. Libraries allocate buffers of
+/// many megabytes and use only the start, and faulting in the rest just to wipe it would cost more
+/// than the real work.
 const LARGE: usize = 1 << 20;
 /// The number of pages queried per `mincore` call.
 const MINCORE_PAGES: usize = 256;
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_that_jemalloc_would_waste_use_the_system_allocator() {
+    fn system_allocator_is_used_when_jemalloc_would_waste_memory() {
         for (size, heap) in [
             (16, Heap::Jemalloc),
             (1_024, Heap::Jemalloc),

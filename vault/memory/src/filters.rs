@@ -7,9 +7,11 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 const BPF_PROG_LOAD: libc::c_int = 5;
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_TYPE_CGROUP_SOCK_ADDR: u32 = 18;
-/// Runs the program in addition to those of ancestor cgroups, instead of replacing them.
+/// The flag that runs a program in addition to those of ancestor cgroups, instead of replacing
+/// them.
 const BPF_F_ALLOW_MULTI: u32 = 2;
-/// `BPF_CGROUP_INET4_BIND` and `INET6_BIND`; `INET4_CONNECT` and `INET6_CONNECT`.
+/// The attach types: `BPF_CGROUP_INET4_BIND` and `INET6_BIND`, then `INET4_CONNECT` and
+/// `INET6_CONNECT`.
 const BIND: [u32; 2] = [8, 9];
 const CONNECT: [u32; 2] = [10, 11];
 /// The offset of `user_port` in the kernel's `struct bpf_sock_addr`.
@@ -23,8 +25,8 @@ pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     // Without this flag, kernels before 5.16 slow down every filtered process with a mitigation
     // that Docker also disables.
     let flags = libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
-    // SAFETY: the kernel only reads the program, which has that length and outlives the call. A filter makes calls fail, which
-    // their callers must expect anyway.
+    // SAFETY: the kernel only reads the program, which has `len` instructions and outlives the
+    // call. The filter can only make system calls fail, which their callers must already handle.
     let answer = unsafe {
         libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program)
     };
@@ -39,7 +41,8 @@ pub fn close_ports(group: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -
         let loaded = load(&refusing(ports), hook)?;
         let [group, loaded] = [group.as_raw_fd(), loaded.as_raw_fd()].map(i32::cast_unsigned);
         let attach = [group, loaded, hook, BPF_F_ALLOW_MULTI];
-        // SAFETY: the kernel reads these four numbers, which are the beginning of its `union bpf_attr`; both descriptors are open.
+        // SAFETY: the kernel only reads these four integers, which form the start of its `union
+        // bpf_attr`. Both descriptors are open.
         checked(unsafe {
             libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach))
         })?;

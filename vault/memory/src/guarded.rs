@@ -17,10 +17,10 @@ use crate::allocator::wipe;
 /// The maximum number of pages cached for reuse.
 const SPARES_MAX: usize = 32;
 
-/// Beyond this number of mappings, new values get slots in shared ones.
+/// Once this many mappings exist, new values are stored in slots of shared mappings.
 const OWN_PAGES_MAX: u64 = 8_192;
 /// Slot sizes are the powers of two between these bounds.
-const SLOT_BYTES_LEAST: usize = 64;
+const SLOT_BYTES_MIN: usize = 64;
 const SLOT_BYTES_MAX: usize = 1 << 20;
 
 /// The number of live guarded mappings.
@@ -92,10 +92,10 @@ impl Allocation {
 }
 
 fn slot_bytes(len: usize) -> usize {
-    len.max(SLOT_BYTES_LEAST).next_power_of_two()
+    len.max(SLOT_BYTES_MIN).next_power_of_two()
 }
 
-/// Returns the free slots, keyed by size. They are all zeroed.
+/// Returns the free slots, keyed by size. Every free slot is zeroed.
 fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
     static FREE: Mutex<BTreeMap<usize, Vec<Slot>>> = Mutex::new(BTreeMap::new());
     FREE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -117,7 +117,7 @@ impl Guarded {
     /// Returns the secret bytes.
     pub fn expose(&self) -> &[u8] {
         let Some(room) = &self.room else { return &[] };
-        // SAFETY: `len` bytes were made readable by `filled` and live as long as `self`.
+        // SAFETY: `filled` initialized these `len` bytes, and they live as long as `self`.
         unsafe { std::slice::from_raw_parts(room.bytes(), self.len) }
     }
 
@@ -166,7 +166,7 @@ struct Pages {
 // SAFETY: the pages, or each of their slots, belong to one `Guarded` and are read-only once it has
 // been constructed.
 unsafe impl Send for Pages {}
-// SAFETY: as above; `expose` gives shared reads only.
+// SAFETY: as above; `expose` only allows shared, read-only access.
 unsafe impl Sync for Pages {}
 
 impl Pages {
@@ -184,7 +184,7 @@ impl Pages {
         let map = reserve(map_len)?;
         // SAFETY: `map` is longer than one page.
         let bytes = unsafe { map.add(page) };
-        // From here on a failure unmaps through `drop`.
+        // If a later step fails, dropping `pages` unmaps the memory.
         let mut pages = Self { map, map_len, bytes, locked: false, counted: false };
         PAGES.fetch_add(1, Ordering::Relaxed);
         pages.open()?;
@@ -203,14 +203,14 @@ impl Pages {
             return Err(io::Error::last_os_error());
         }
         for advice in [libc::MADV_DONTDUMP, libc::MADV_WIPEONFORK] {
-            // SAFETY: as above; the advice changes no byte in this process.
+            // SAFETY: as above. This advice does not change the memory's contents in this process.
             if unsafe { libc::madvise(start, body, advice) } != 0 {
                 return Err(io::Error::last_os_error());
             }
         }
         self.locked = self.lock();
         if !self.locked {
-            // The cached pages may be using up the memlock limit.
+            // Free the cached pages and retry, because they may be using up the memlock limit.
             spares().clear();
             self.locked = self.lock();
         }
@@ -243,12 +243,13 @@ impl Drop for Pages {
         if self.counted {
             UNLOCKED_BYTES.fetch_sub(as_u64(self.body()), Ordering::Relaxed);
         }
-        // SAFETY: the map was made by `reserve` with this length and nothing refers to it any more.
+        // SAFETY: `reserve` created the mapping with this length, and nothing refers to it anymore.
         unsafe { libc::munmap(self.map.as_ptr().cast(), self.map_len) };
     }
 }
 
-/// Returns the page cache. It exists because creating and locking new pages takes six system calls.
+/// Returns the cache of unused mappings. The cache exists because creating and locking a new
+/// mapping takes six system calls.
 fn spares() -> MutexGuard<'static, Vec<Pages>> {
     static SPARES: Mutex<Vec<Pages>> = Mutex::new(Vec::new());
     SPARES.lock().unwrap_or_else(PoisonError::into_inner)
@@ -257,7 +258,7 @@ fn spares() -> MutexGuard<'static, Vec<Pages>> {
 /// Reserves `len` bytes of address space with no access permissions.
 fn reserve(len: usize) -> io::Result<NonNull<u8>> {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
-    // SAFETY: a fresh private map at an address of the kernel's choice.
+    // SAFETY: this creates a new private mapping at an address that the kernel chooses.
     let map = unsafe { libc::mmap(std::ptr::null_mut(), len, libc::PROT_NONE, flags, -1, 0) };
     if map == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());

@@ -1,4 +1,5 @@
-//! One-time hardening at startup, which keeps the process's memory from being written out.
+//! One-time hardening at startup, which keeps the process's memory from being dumped, swapped or
+//! read by other processes.
 
 use std::io;
 
@@ -16,7 +17,7 @@ pub struct Shortfall {
 /// The result of `harden`.
 #[derive(Debug, Default)]
 pub struct Hardening {
-    /// Empty if every step succeeded.
+    /// The steps that failed. Empty if every step succeeded.
     pub shortfalls: Vec<Shortfall>,
 }
 
@@ -31,7 +32,7 @@ pub fn harden() -> Hardening {
         hint: "start the daemon with a core limit of 0",
         source: os_error(core),
     };
-    // SAFETY: a plain system call without pointers.
+    // SAFETY: the call takes no pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     let dumpable = Shortfall {
         what: "other processes of the same user can read this process's memory",

@@ -1,6 +1,6 @@
 //! Secret memory files (`memfd_secret`), which are only reachable through a descriptor. The kernel
-//! does not map them and never swaps them. A process can keep the bytes alive by holding the
-//! descriptor, without having to read them.
+//! removes their pages from its own address space and never swaps them. A process can keep the
+//! bytes alive by holding the descriptor, without having to read them.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -62,7 +62,7 @@ impl Map {
 
 impl Drop for Map {
     fn drop(&mut self) {
-        // SAFETY: the map was made with this length, and nothing refers to it any more.
+        // SAFETY: the mapping was created with this length, and nothing refers to it anymore.
         unsafe { libc::munmap(self.start, self.len) };
     }
 }

@@ -50,21 +50,21 @@ pub fn spawn_with_own_fds<const N: usize>(
     work: fn([OwnedFd; N]),
 ) -> io::Result<()> {
     let numbers = kept.each_ref().map(AsRawFd::as_raw_fd);
-    let (said, is_apart) = mpsc::sync_channel(1);
+    let (result_sender, result_receiver) = mpsc::sync_channel(1);
     let run = move || {
-        let apart = unshare(libc::CLONE_FILES);
-        let begins = apart.is_ok();
-        if begins {
+        let unshared = unshare(libc::CLONE_FILES);
+        let is_unshared = unshared.is_ok();
+        if is_unshared {
             close_all_but(numbers);
         }
         // The spawning thread is waiting for this result.
-        said.send(apart).ok();
-        if begins {
+        result_sender.send(unshared).ok();
+        if is_unshared {
             work(kept);
         }
     };
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
-    is_apart.recv().map_err(io::Error::other)??;
+    result_receiver.recv().map_err(io::Error::other)??;
     for number in numbers {
         // SAFETY: the thread owns the copies in its own table, so nothing owns the ones in this
         // table.
@@ -97,7 +97,7 @@ pub fn close_on_exec_from(first: u32) -> io::Result<()> {
         libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC)
     });
     match marked {
-        // Linux 5.10 has the call, but not the flag.
+        // Linux 5.10 has `close_range`, but not the `CLOSE_RANGE_CLOEXEC` flag.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => close_each_on_exec(first),
         marked => marked,
     }
@@ -192,8 +192,8 @@ pub fn new_session_keyring() -> io::Result<()> {
 /// Returns freed memory to the kernel, for use after the brief peaks caused by startup and
 /// snapshots.
 pub fn release_free_memory() {
-    // SAFETY: this control has no input or output and does not affect memory in use. The result is
-    // ignored because the pages are released shortly afterward anyway.
+    // SAFETY: this jemalloc command has no input or output and does not affect memory in use. The
+    // result is ignored because the pages are released shortly afterward anyway.
     unsafe {
         let (unread, unwritten) = (std::ptr::null_mut(), std::ptr::null_mut());
         tikv_jemalloc_sys::mallctl(PURGE_ALL.as_ptr(), unread, std::ptr::null_mut(), unwritten, 0)
@@ -206,7 +206,7 @@ pub fn release_free_memory() {
     };
 }
 
-/// The jemalloc control that purges all arenas.
+/// The name of the jemalloc command that purges all arenas.
 const PURGE_ALL: &std::ffi::CStr = c"arena.4096.purge";
 
 /// Tunes the C library's allocator, which holds the sealed values. Using few arenas limits idle
@@ -235,10 +235,10 @@ const LARGE_BYTES: libc::c_int = 2 << 20;
 #[cfg(target_env = "gnu")]
 const IDLE_BYTES: libc::c_int = 16 << 20;
 
-/// Sends a signal, real-time ones included, to the process behind `pidfd`.
+/// Sends a standard or real-time signal to the process that `pidfd` refers to.
 pub fn signal_process(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
     let details = std::ptr::null::<libc::siginfo_t>();
-    // SAFETY: the descriptor is open for the whole call, and the details may be null.
+    // SAFETY: the descriptor is open for the whole call, and the `siginfo_t` pointer may be null.
     checked(unsafe {
         libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, details, 0)
     })

@@ -21,7 +21,7 @@ pub enum AddressError {
     NotAnAddress(String),
     #[error("interface {name} has the addresses {}: specify the one that other nodes can reach", listed(.addresses))]
     Several { name: String, addresses: Vec<IpAddr> },
-    #[error("advertise address must be one that others can reach, not \"{0}\"")]
+    #[error("advertise address must be reachable by other nodes, not \"{0}\"")]
     Unspecified(String),
     #[error(
         "cofferd listens on {listen}, not on {asked}: omit the listen address, or start cofferd with --listen-addr {wanted}"
@@ -62,8 +62,8 @@ pub fn advertised(
     found.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
 }
 
-/// Returns the listen address for a node that is entering a cluster, if it differs from the
-/// daemon's. It can only differ if the daemon uses the default.
+/// Returns the listen address requested at init or join, if it differs from the daemon's. A
+/// different address is only allowed if the daemon uses the default one.
 pub fn listen_override(
     asked: &str,
     configured: SocketAddr,
@@ -82,7 +82,7 @@ pub fn listen_override(
 /// Rejects a listen address that differs from the daemon's. It may be an IP address or an interface
 /// name, with an optional port.
 pub fn require_listener(asked: &str, listen: SocketAddr) -> Result<(), AddressError> {
-    // Docker clients send the second value by default.
+    // Docker clients send `0.0.0.0:2377` when the user has not specified an address.
     if ["", "0.0.0.0:2377"].contains(&asked) {
         return Ok(());
     }
@@ -160,8 +160,8 @@ fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4.or_else(|| v6.filter(|ip| !ip.is_unicast_link_local()).map(|ip| SocketAddr::from((ip, 0))))
 }
 
-/// Returns whether an address belongs to a local interface. If that cannot be determined, it is
-/// assumed to.
+/// Returns whether an address belongs to a local interface. Returns `true` if that cannot be
+/// determined.
 pub fn is_local(ip: IpAddr) -> bool {
     let bound = UdpSocket::bind((ip, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
@@ -170,7 +170,8 @@ pub fn is_local(ip: IpAddr) -> bool {
 /// Returns the default route's source address. Connecting a UDP socket sends no packets.
 fn own_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // This documentation address is routed normally but is not assigned to anyone.
+    // This address is reserved for documentation, so it uses the default route but belongs to no
+    // host.
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
@@ -240,8 +241,8 @@ mod tests {
             ("lo:99", "127.0.0.1:99", None),
             ("127.0.0.1:98", "127.0.0.1:99", Some("127.0.0.1:98")),
             ("lo:98", "127.0.0.1:99", Some("127.0.0.1:98")),
-            // A narrower address is rejected, so that the user does not assume that the others are
-            // closed.
+            // A specific address is rejected if the daemon listens on all addresses, because the
+            // user would assume that the other addresses are closed.
             ("127.0.0.1", "0.0.0.0:2377", Some("127.0.0.1:2377")),
             ("0.0.0.0:99", "127.0.0.1:99", Some("0.0.0.0:99")),
             ("nothing0", "0.0.0.0:2377", Some("IP:PORT")),
@@ -278,7 +279,7 @@ mod tests {
     #[test]
     fn local_and_remote_addresses_are_distinguished() {
         assert!(is_local("127.0.0.1".parse().unwrap()));
-        // A documentation address: no machine has it.
+        // This address is reserved for documentation, so no machine has it.
         assert!(!is_local("192.0.2.1".parse().unwrap()));
     }
 

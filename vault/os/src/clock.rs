@@ -21,12 +21,13 @@ pub fn between(now: Timestamp, then: Timestamp) -> Duration {
     Duration::from_nanos(then.nanos().saturating_sub(now.nanos()))
 }
 
-/// A clock that keeps advancing even if the cluster's time is ahead of this node's. It reads the
-/// latest timestamp plus the real time since that was first seen.
+/// A clock that follows the cluster's time, and keeps advancing even if that is ahead of this
+/// node's clock. It returns the cluster's latest timestamp plus the time elapsed since this node
+/// first saw that timestamp.
 #[derive(Default)]
-pub struct Steady(Option<(Timestamp, Instant)>);
+pub struct ClusterClock(Option<(Timestamp, Instant)>);
 
-impl Steady {
+impl ClusterClock {
     /// Returns the current time according to the cluster's clock.
     pub fn now(&mut self, stamped: Timestamp) -> Timestamp {
         let (seen, since) = *self.0.get_or_insert_with(|| (stamped, Instant::now()));

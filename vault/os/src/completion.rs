@@ -16,7 +16,8 @@ pub struct Completions(watch::Sender<()>);
 pub struct Uncancellable<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
 impl Completions {
-    /// Protects `work` from cancellation. It needs no task unless it is dropped.
+    /// Protects `work` from cancellation. A task is only spawned if the returned future is dropped
+    /// before it finishes.
     pub fn protect<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -38,7 +39,7 @@ impl<T: Send + 'static> Future for Uncancellable<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        // Taken out while it is polled, so that it is not resumed after a panic.
+        // Take the future out while polling it, so that `drop` does not resume it after a panic.
         let mut work = self.0.take().expect("a future is not polled after it has finished");
         let polled = work.as_mut().poll(context);
         self.0 = polled.is_pending().then_some(work);
@@ -48,7 +49,7 @@ impl<T: Send + 'static> Future for Uncancellable<T> {
 
 impl<T: Send + 'static> Drop for Uncancellable<T> {
     fn drop(&mut self) {
-        // Without a runtime the process is exiting.
+        // If there is no runtime, the process is exiting and the work can be dropped.
         if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(work);
         }

@@ -1,7 +1,7 @@
 //! Monitors free disk space. While it is low, writes are rejected and reads continue.
 //!
-//! Rejected writes never reach the log, so the log itself never fails partway. The reserve covers
-//! snapshots and entries that are already in flight.
+//! Rejected writes never reach the Raft log, so an append never fails partway for lack of space.
+//! The reserve leaves room for snapshots and for entries that are already in flight.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-/// The space kept free: two log segments and one audit segment, doubled to leave room for a small
-/// snapshot.
+/// The disk space that must stay free. It is the size of two log segments and one audit segment,
+/// doubled to leave room for a small snapshot.
 pub const RESERVE_BYTES: u64 = 160 << 20;
 /// The interval between free space checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct Space {
     path: Arc<PathBuf>,
-    /// The free bytes at the last check.
+    /// The number of free bytes at the last check.
     free: Arc<AtomicU64>,
 }
 
@@ -52,12 +52,12 @@ impl Space {
         Ok(())
     }
 
-    /// Returns the free bytes at the last check.
+    /// Returns the number of free bytes at the last check.
     pub fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// Returns the free bytes if they are below the reserve.
+    /// Returns the number of free bytes if it is below the reserve.
     pub fn short(&self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed)).filter(|free| *free < RESERVE_BYTES)
     }

@@ -1,4 +1,5 @@
-//! Fatal errors, on which the process exits immediately because continuing would be worse.
+//! Handlers for fatal errors. Each one exits the process immediately, because continuing would be
+//! unsafe.
 
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub fn between_roles(error: &dyn std::error::Error) {
 }
 
 /// Exits because the secrets file system was unmounted, so tasks can no longer read their secrets.
-/// They exit with this process, and the next one restarts them.
+/// The tasks stop along with this process, and the next daemon restarts them.
 pub fn after_files_ended() {
     tracing::error!("the secrets file system was unmounted: exiting, so that all tasks restart");
     simulation::end(70);

@@ -25,7 +25,8 @@ pub mod throttle;
 use coffer_core::limits::HOST_BYTES_MAX;
 use coffer_core::node::connection_slots;
 
-/// Maps a UID to the user that it counts against, based on this host's subordinate UID ranges.
+/// Returns the UID that per-user limits are charged to. All UIDs in one of this host's subordinate
+/// ranges count as a single user.
 pub fn counted_as(uid: u32) -> u32 {
     let ranges = std::fs::read_to_string("/etc/subuid").unwrap_or_default();
     connection_slots::counted_as(&ranges, uid)

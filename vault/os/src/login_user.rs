@@ -1,4 +1,4 @@
-//! Finds the login user of a process that may since have become root.
+//! Finds the user who originally logged in, even if the process has since become root.
 
 use std::fs;
 use std::sync::Arc;
@@ -6,18 +6,19 @@ use std::sync::Arc;
 use coffer_core::audit::attribution::Note;
 use zeroize::Zeroizing;
 
-/// Returns the name of a local caller's login user, or nothing if that is root or unknown.
+/// Returns the name of a local caller's login user, or `None` if that user is root or unknown.
 ///
-/// The kernel's login ID survives `sudo` and `su`. Where no login has set it, root's `SUDO_UID`
-/// is trusted, since root could forge either. Any other caller is recorded as itself, because a
-/// process without a login ID can choose one.
+/// For root, this uses the kernel's login ID, which survives `sudo` and `su`. If that is not set,
+/// it falls back to `SUDO_UID`, which is no less safe because root could forge either one. Any
+/// other caller is recorded under its own UID, because a process without a login ID can choose one.
 pub fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
     let login_id = || fs::read_to_string(format!("/proc/{}/loginuid", pid?)).ok()?.parse().ok();
     let by_sudo = || sudo_uid(&Zeroizing::new(fs::read(format!("/proc/{}/environ", pid?)).ok()?));
     let is_user = |id: &u32| ![0, u32::MAX].contains(id);
     let user = if uid == 0 { login_id().filter(is_user).or_else(by_sudo) } else { Some(uid) };
     let user = user.filter(is_user)?;
-    // A directory service could block the caller, so its users are recorded by number.
+    // Only read `/etc/passwd`, because a lookup in a directory service could block. Users who are
+    // not in the file are recorded by UID.
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     Some(
         name_in(&users, user)
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_found_by_number() {
+    fn user_names_are_looked_up_by_uid() {
         let users = "root:x:0:0::/root:/bin/sh\nlea:x:1000:7::/:/bin/sh\n";
         assert_eq!([1000, 7].map(|uid| name_in(users, uid)), [Some("lea"), None]);
         assert_eq!(sudo_uid(b"A=SUDO_UID=1\0SUDO_UID=1000\0"), Some(1000));

@@ -5,15 +5,15 @@ use std::{fs, io};
 const SCORE: &str = "/proc/self/oom_score_adj";
 /// The daemon's score. It is not -1000, because a daemon that uses up all memory must still be
 /// killable.
-const LAST: &str = "-900";
+const PROTECTED_SCORE: &str = "-900";
 
 /// Makes this process the last to be killed, unless it already has a negative score. Requires root.
 pub fn protect() -> io::Result<()> {
-    if is_protected()? { Ok(()) } else { fs::write(SCORE, LAST) }
+    if is_protected()? { Ok(()) } else { fs::write(SCORE, PROTECTED_SCORE) }
 }
 
-/// Removes inherited OOM protection. If root does this, an unprivileged process cannot restore it
-/// later.
+/// Removes the OOM protection that this process inherited. If it does so as root, it cannot restore
+/// the protection after dropping its privileges.
 pub fn unprotect() -> io::Result<()> {
     if is_protected()? { fs::write(SCORE, "0") } else { Ok(()) }
 }

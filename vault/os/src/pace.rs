@@ -1,10 +1,10 @@
 //! Charges each caller for the CPU time of its calls.
 //!
-//! A runtime serves its queue in order, so a caller with a thousand calls would get a thousand
-//! turns for each turn of another caller. Instead, a caller that has used its share is paused, and
-//! the next one runs immediately. A caller with long steps, such as those of a large list, is also
-//! moved off the runtime's threads for a while. Otherwise every step of another caller would wait
-//! behind one of them.
+//! A runtime polls its tasks in order, so a caller with a thousand calls would get a thousand polls
+//! for every poll that another caller gets. To prevent this, a caller that has used up its share of
+//! CPU time is paused, and the next caller runs immediately. A caller whose steps (single polls)
+//! take long, such as those of a large list request, is also moved off the runtime's threads for a
+//! while. Otherwise, every step of another caller would wait behind one of the long steps.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::per_key::PerKey;
 
-/// The unused time that a caller can save up.
+/// How much CPU time a caller may use in a burst before it is paused.
 const BURST: Duration = Duration::from_millis(2);
 /// A step that takes this much CPU time marks its caller as slow for `SLOW_FOR`.
 const LONG_STEP: Duration = Duration::from_millis(5);
@@ -36,7 +36,7 @@ pub struct Paces {
 }
 
 struct Account {
-    /// When the caller will have paid for its work so far.
+    /// The time by which the caller's CPU share will cover all of its work so far.
     paid_at: Instant,
     is_slow: bool,
     /// The number of the caller's steps that are running.
@@ -57,7 +57,7 @@ impl Account {
     }
 }
 
-/// Waits until this is first in the caller's queue and a step may start.
+/// Waits until this step is first in the caller's queue and is allowed to start.
 async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
     let line = Arc::clone(&account.lock().line);
     let _first = line.acquire().await;
@@ -67,12 +67,12 @@ async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
     }
 }
 
-/// Polls one call or one stream at its caller's pace.
+/// A handle that polls one call or stream within its caller's CPU share.
 pub struct Pace {
     account: Arc<Mutex<Account>>,
     threads: u32,
-    /// The wait runs as a separate task, so that a stream that is not being polled does not block
-    /// the queue.
+    /// The task that waits in the caller's queue. It is a separate task so that a stream that is
+    /// not being polled does not block the queue.
     rest: Option<JoinHandle<()>>,
 }
 
@@ -95,14 +95,14 @@ fn thread_cpu_time() -> Duration {
 }
 
 impl Pace {
-    /// Runs a future at this pace.
+    /// Runs a future, charging each poll to the caller's CPU share.
     pub async fn run<T>(mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         std::future::poll_fn(|context| self.poll(context, |context| work.as_mut().poll(context)))
             .await
     }
 
-    /// Does one step of work, once the caller has paid for its earlier ones.
+    /// Runs one step of work, first waiting if the caller has exceeded its CPU share.
     pub fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -144,8 +144,8 @@ impl Pace {
         }
     }
 
-    /// Charges for a step. A caller may use three quarters of the threads' time, or a third if its
-    /// steps are long.
+    /// Charges the caller for a step. A caller may use three quarters of the threads' total time,
+    /// or one third if its steps are long.
     fn pay(&self, start: Instant, cpu_before: Duration) {
         let took = start.elapsed();
         let is_long =
@@ -159,7 +159,8 @@ impl Pace {
             && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
         {
             account.is_slow = true;
-            // This also keeps the account while the caller has no call in progress.
+            // Clear the flag later. The task also keeps the account alive while the caller has no
+            // call in progress.
             let account = Arc::clone(&self.account);
             tokio::spawn(async move {
                 sleep(SLOW_FOR).await;

@@ -14,7 +14,7 @@ impl<K, V> Default for PerKey<K, V> {
 }
 
 impl<K: Ord, V> PerKey<K, V> {
-    /// Returns the value that is in use for a key, or else a new one.
+    /// Returns the value for a key, creating it if none is currently in use.
     pub fn of(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
         let mut values = self.0.lock();
         values.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {

@@ -1,5 +1,5 @@
-//! Limits the concurrency of work that a thousand nodes may request at once, so that other work
-//! still gets a CPU promptly.
+//! Limits the concurrency of work that many nodes may request at once, such as handshakes, so that
+//! other work is not starved of CPU time.
 //!
 //! A runtime serves its queue in order. A thousand queued handshakes, at a third of a millisecond
 //! each, would delay everything behind them by a third of a second.

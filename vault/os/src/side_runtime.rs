@@ -1,5 +1,5 @@
-//! Extra runtimes for work caused by nodes, callers and tasks, separate from the one that serves
-//! Raft and root.
+//! Secondary runtimes for work done on behalf of nodes, callers and tasks. They are separate from
+//! the main runtime, which serves Raft and root's calls.
 //!
 //! A runtime serves its queue in order, and has only one thread on a small machine. Work in a
 //! separate queue cannot delay a heartbeat, because the kernel shares the cores between the
@@ -36,7 +36,8 @@ impl SideRuntime {
         if simulation::simulation().is_some() {
             return Self(Mutex::new(None));
         }
-        // Read here, because a thread inherits the niceness of the one that starts it.
+        // Compute the niceness once, here. A new thread inherits the niceness of the thread that
+        // starts it, so an increment made in each thread could be applied twice.
         let niceness = getpriority_process(None).unwrap_or(0) + nice;
         let runtime = Builder::new_multi_thread()
             .worker_threads(Self::threads())
@@ -65,9 +66,9 @@ impl SideRuntime {
 
     /// Cancels all tasks and waits for the threads to exit.
     ///
-    /// This must happen before the main runtime shuts down: connections that are served here have
-    /// timers of the main runtime, and polling those afterwards panics. Dropping is not enough,
-    /// because the tasks hold the daemon that owns this runtime.
+    /// Call this before the main runtime shuts down. Connections that are served here use the main
+    /// runtime's timers, and polling those after its shutdown panics. Relying on `Drop` is not
+    /// enough, because the tasks hold references to the daemon that owns this runtime.
     pub async fn stop(&self) {
         let Some(runtime) = self.0.lock().take() else { return };
         // Any panic has already been logged.

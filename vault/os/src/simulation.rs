@@ -1,6 +1,6 @@
 //! Hooks for the program's environment: the network, blocking threads, disk latency and process
-//! exit. They use the real machine unless a simulation of several nodes in one process is
-//! installed.
+//! exit. The hooks use the real machine unless a test has installed a simulation, which runs
+//! several nodes in one process.
 //!
 //! Only a test that links this library can install a simulation; `cofferd` cannot. Without one,
 //! each hook costs a single comparison, and none is on the read or write path.

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use super::error_chain::chain;
 
-/// The group whose members may talk to the daemon.
+/// The group whose members may connect to the daemon's socket.
 const GROUP: &str = "coffer";
 const GROUPS: &str = "/etc/group";
 const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -174,8 +174,8 @@ impl RunDir {
         Ok(dir)
     }
 
-    /// Keeps the socket's group up to date while the daemon runs, since the group may be created
-    /// later. The kernel checks membership.
+    /// Keeps the socket's group ownership up to date, because the `coffer` group may be created
+    /// after the daemon has started. Membership needs no tracking, because the kernel checks it.
     pub async fn follow_group(mut self) {
         if self.is_rootless {
             return;

@@ -11,7 +11,8 @@ pub const READY: &str = "READY=1";
 /// The daemon is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
 
-/// Sends one state, if `socket` (the value of `NOTIFY_SOCKET`) is set.
+/// Sends a state such as `READY` to systemd. Does nothing if `socket`, the value of
+/// `NOTIFY_SOCKET`, is not set.
 pub fn notify(socket: Option<&OsStr>, state: &str) {
     let Some(socket) = socket else { return };
     if let Err(error) = send(socket, state) {

@@ -19,18 +19,18 @@ impl Throttle {
     }
 
     /// Stops the timer and returns the pause that should follow the scan.
-    pub fn end(self) -> Rest {
-        Rest(pause(self.0.elapsed()))
+    pub fn end(self) -> Cooldown {
+        Cooldown(pause(self.0.elapsed()))
     }
 }
 
 /// The pause that must follow a scan.
 #[must_use = "call `take` to pause"]
-pub struct Rest(Duration);
+pub struct Cooldown(Duration);
 
-impl Rest {
+impl Cooldown {
     pub async fn take(self) {
-        // The timer's resolution is one millisecond.
+        // Skip shorter pauses, because the timer's resolution is one millisecond.
         if self.0 >= Duration::from_millis(1) {
             sleep(self.0).await;
         }

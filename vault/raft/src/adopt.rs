@@ -1,5 +1,5 @@
-//! Handles views outside of consensus: exports them as records, rebuilds them, and turns one into
-//! the initial state of a single-manager cluster.
+//! Works with views of the state while Raft is not running. A view can be exported as records,
+//! rebuilt from them, and turned into the initial state of a single-manager cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use super::types::{StoredMembership, sole_voter};
 
 /// An error for records that do not form a complete view.
 #[derive(Debug, thiserror::Error)]
-#[error("found {found} records, but {said} were written")]
+#[error("found {found} records, but {expected} were written")]
 pub struct IncompleteError {
     pub found: u64,
-    pub said: u64,
+    pub expected: u64,
 }
 
 /// A builder that rebuilds a view from its records.
@@ -33,7 +33,7 @@ impl ViewReader {
 
     /// Returns the completed view.
     pub fn finish(self) -> Result<View, IncompleteError> {
-        self.0.finish().map_err(|(found, said)| IncompleteError { found, said })
+        self.0.finish().map_err(|(found, expected)| IncompleteError { found, expected })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Submits concurrent proposals to Raft in batches, so that its core wakes once and writes them
-//! together. A single proposal is not delayed.
+//! Submits concurrent proposals to Raft in batches, so that Raft's core task wakes only once and
+//! writes them together. A single proposal is not delayed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -54,40 +54,41 @@ pub enum CodecError {
     )]
     UnknownAction,
     #[error(
-        "it needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {known}. Run the newer version on this node",
+        "the data needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {known}. Run the newer version on this node",
         version_suffix(.version)
     )]
     NewerLevel { needed: Level, known: Level, version: String },
-    #[error("id")]
+    #[error("invalid ID")]
     Id(#[from] IdError),
-    #[error("name")]
+    #[error("invalid name")]
     Name(#[from] NameError),
-    #[error("target")]
+    #[error("invalid target path")]
     Target(#[from] TargetError),
-    #[error("service spec")]
+    #[error("invalid service spec")]
     Spec(#[from] MessageError),
-    #[error("driver")]
+    #[error("invalid driver name")]
     Driver(#[from] DriverNameError),
-    #[error("labels")]
+    #[error("invalid labels")]
     Labels(#[from] LabelsError),
-    #[error("version label")]
+    #[error("invalid version label")]
     VersionLabel(#[from] VersionLabelError),
-    #[error("version limit")]
+    #[error("invalid version limit")]
     VersionLimit(#[from] VersionLimitError),
 }
 
-/// Formats the version that supports the level, if it was recorded.
+/// Formats the part of the error message that names the cofferd version, if one was recorded.
 fn version_suffix(version: &str) -> String {
     if version.is_empty() { String::new() } else { format!(" of cofferd {version}") }
 }
 
-/// Encodes the first level, which nearly every command has, as the field's default.
+/// Encodes a feature level. Nearly every command has the first level, so that is encoded as 0,
+/// which takes no space in protobuf.
 fn level_to(level: Level) -> u32 {
     if level == Level::FIRST { 0 } else { level.0 }
 }
 
-/// Decodes a feature level, rejecting one that this build does not support. `version` is a release
-/// that does.
+/// Decodes a feature level, and rejects it if this build does not support it. `version` is a
+/// release that supports the level, for use in the error message.
 fn level_from(stored: u32, version: &str, known: Level) -> Result<Level, CodecError> {
     let needed = Level(stored).max(Level::FIRST);
     if needed > known {
@@ -133,7 +134,7 @@ pub(super) fn decode_payload(bytes: impl Buf) -> Result<Payload, CodecError> {
     decode_payload_up_to(Level::known(), bytes)
 }
 
-/// Like `decode_payload`, but as a build that supports levels up to `known`.
+/// Like `decode_payload`, but acts as a build that supports feature levels only up to `known`.
 fn decode_payload_up_to(known: Level, bytes: impl Buf) -> Result<Payload, CodecError> {
     let entry: stored::Entry = bound::decode_stored(bytes)?;
     Ok(match entry.payload.ok_or(CodecError::UnknownAction)? {

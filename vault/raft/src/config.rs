@@ -8,8 +8,9 @@ pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
     let config = Config {
         cluster_name: cluster.to_string(),
         heartbeat_interval: 100,
-        // Raft counts this from the expiry of the leader's lease, which equals the maximum timeout.
-        // An election therefore starts after 550 to 700 ms of silence.
+        // Raft starts the election timeout only after the leader's lease expires, and the lease
+        // lasts as long as the maximum timeout. An election therefore starts after 550 to 700 ms
+        // without contact from the leader.
         election_timeout_min: 200,
         election_timeout_max: 350,
         install_snapshot_timeout: 120_000,
@@ -20,14 +21,15 @@ pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
         // Without this, a leader that has lost its quorum still looks alive to any manager it can
         // reach.
         quorum_loss_probe_interval: Some(1_600),
-        // A follower whose disk was replaced by an older copy catches up instead of staying behind.
-        // Simulated disks are never replaced, so there a shorter log means a lost flush.
+        // Let a follower whose disk was replaced by an older copy catch up instead of staying
+        // behind. This is disabled in the simulation, where disks are never replaced and a shorter
+        // log means that flushed data was lost.
         allow_log_reversion: Some(simulation().is_none()),
         max_payload_entries: 4_096,
         snapshot_policy: SnapshotPolicy::Never,
-        // Disable Raft's automatic purge, which keeps a thousand entries before each snapshot.
-        // `housekeeping` retains entries by size instead, and purging to an index below a pending
-        // purge panics.
+        // Disable Raft's automatic purge, which keeps the last 1,000 entries before each snapshot.
+        // `housekeeping` keeps entries by size instead. The two cannot be combined, because Raft
+        // panics if a purge has a lower index than one that is still pending.
         max_in_snapshot_log_to_keep: u64::MAX,
         ..Config::default()
     };

@@ -59,7 +59,7 @@ pub struct ConsensusOptions {
     pub dialer: Arc<Dialer>,
     pub keys: Arc<Keys>,
     pub log_key: LogKey,
-    pub log_place: log::LogLocation,
+    pub log_location: log::LogLocation,
     pub log_options: log::Options,
     pub snapshot_folder: Arc<dyn Folder>,
     /// Notified of each applied client command.
@@ -87,7 +87,8 @@ pub enum ProposeError {
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
-    /// The request timed out on the cluster's only manager, so quorum is not the problem.
+    /// The request timed out, but this is the cluster's only manager, so the cause is not a lost
+    /// quorum.
     #[error(
         "this manager did not respond within {} s because it or its disk is busy. Nothing was changed; try again",
         CONSENSUS_TIMEOUT.as_secs()
@@ -143,14 +144,14 @@ impl Consensus {
     pub async fn start(start: ConsensusOptions) -> Result<Self, StartError> {
         let (own, keys) = (start.envelope(), start.keys);
         let (folder, audit, cluster) = (start.snapshot_folder, start.audit.clone(), start.cluster);
-        let shelf = SnapshotContext { folder, keys: Arc::clone(&keys), audit, cluster };
+        let context = SnapshotContext { folder, keys: Arc::clone(&keys), audit, cluster };
         let mut watched: Vec<_> = start.audit.pulses();
-        let snapshots = Arc::clone(&shelf.folder);
-        let machine = Machine::restore(shelf)?;
+        let snapshots = Arc::clone(&context.folder);
+        let machine = Machine::restore(context)?;
         let (views, events) = (machine.views(), machine.events());
         let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
         let hooks = WriterHooks { entropy, fault: start.fault, pulse };
-        let (place, options) = (start.log_place, (start.log_options, hooks));
+        let (place, options) = (start.log_location, (start.log_options, hooks));
         let opened = open_log(place, start.log_key, options, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         if let Some(applied) = &views.borrow().applied {
@@ -216,7 +217,6 @@ impl Consensus {
         &self.disk
     }
 
-    /// Returns the handler for RPCs from other managers.
     pub fn rpc_handler(&self) -> RpcHandler {
         self.rpc_handler.clone()
     }
@@ -257,13 +257,14 @@ impl Consensus {
             // The ID prevents a retry after a leader change from applying the command twice.
             command.request = Some(RequestId(entropy::random()));
         }
-        // Keep the command out of the future, which is copied and wiped for every change.
+        // Move the command to the heap to keep the future small, because the future is copied and
+        // wiped for every change.
         self.propose_shared(Arc::new(command))
     }
 
     async fn propose_shared(&self, command: Arc<Command>) -> Result<(u64, Outcome), ProposeError> {
-        // Proposals in flight keep waiting, but new ones must not queue behind them. On a follower,
-        // a hung disk does not block commands that are forwarded to the leader.
+        // If the disk hangs, reject new proposals instead of queuing them behind the stuck ones. A
+        // follower can still forward commands to the leader.
         if let DiskState::Hangs { since } = self.disk.state()
             && (self.is_alone() || self.raft_status().is_leader)
         {
@@ -333,7 +334,8 @@ impl Consensus {
             return Err(AttemptError::Unknown);
         };
         let Some(command) = again else { return Err(AttemptError::NotAccepted) };
-        // Boxed, or the RPC future would add kilobytes to the leader's own proposals as well.
+        // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
+        // leader.
         match Box::pin(self.peers.propose(id, &member, &command)).await {
             Ok(done) => Ok(done),
             Err(ForwardError::NotAccepted) => Err(AttemptError::NotAccepted),
@@ -341,10 +343,11 @@ impl Consensus {
         }
     }
 
-    /// Waits until this manager is the leader, if it is the only member. Called at startup, before
-    /// the membership is available anywhere else.
+    /// If this manager is the only member, waits until it is the leader. This is called at startup,
+    /// so it reads the membership directly from Raft's state.
     pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
-        // A new manager's log may end at the first membership, whose only node is the founder.
+        // Check that the only member is this manager. A new manager's log may end at the first
+        // membership entry, which lists only the cluster's first manager.
         let own = *self.raft.node_id();
         let is_alone = self.raft.with_raft_state(move |state| {
             state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([own])
@@ -503,21 +506,20 @@ impl Consensus {
         self.with_view(View::clone)
     }
 
-    /// Returns the feature level in the latest view.
     pub fn level(&self) -> Level {
         self.with_state(State::level)
     }
 
-    /// Runs a closure on the latest local state. Keep it short: no entry is applied meanwhile.
+    /// Runs a closure on the latest local state. Keep it short, because it blocks new entries.
     ///
-    /// The closure must not call back into consensus, even for the time, because that can deadlock
+    /// The closure must not call back into consensus, not even `now`, because that can deadlock
     /// with an entry being applied.
     pub fn with_state<T>(&self, with_view: impl FnOnce(&State) -> T) -> T {
         self.with_view(|view| with_view(&view.state))
     }
 
-    /// Runs a closure on the latest view. A nested call deadlocks only if another thread applies an
-    /// entry at that moment, so debug builds always reject it.
+    /// Runs a closure on the latest view. A nested call would deadlock only if another thread
+    /// applied an entry at that moment, so debug builds panic on every nested call.
     fn with_view<T>(&self, with_view: impl FnOnce(&View) -> T) -> T {
         thread_local!(static IS_BORROWED: Cell<bool> = const { Cell::new(false) });
         debug_assert!(!IS_BORROWED.replace(true), "a thread must not lock the state twice");
@@ -536,12 +538,11 @@ impl Consensus {
         self.with_state(State::clock)
     }
 
-    /// Returns a receiver that is notified when the tasks to run, or the values they read, change.
+    /// Returns a receiver that is notified when tasks, their values or the cluster's keys change.
     pub fn views(&self) -> watch::Receiver<View> {
         self.views.clone()
     }
 
-    /// Returns the event feed for watchers.
     pub fn events(&self) -> &Events {
         &self.events
     }

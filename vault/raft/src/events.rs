@@ -23,7 +23,8 @@ pub struct EventsGone {
 pub struct EventCursor {
     /// All events up to this index have been delivered.
     pub index: u64,
-    /// The number of events already delivered from the next index. Thousands may share an index.
+    /// The number of events at the next index that have already been delivered. A single index can
+    /// have thousands of events.
     delivered: usize,
 }
 
@@ -38,9 +39,9 @@ struct Ring {
     events: VecDeque<Event>,
     /// The total size of the events' text.
     text_bytes: usize,
-    /// Events up to this index may be missing.
+    /// The index up to which events may be missing from the buffer.
     gone: u64,
-    /// The time of the last event that may be missing.
+    /// The time of the newest event that may be missing from the buffer.
     gone_at: Timestamp,
 }
 
@@ -100,7 +101,7 @@ impl Events {
         self.ring.lock().gone
     }
 
-    /// Returns the time of the last event that may be missing.
+    /// Returns the time of the newest event that may be missing from the buffer.
     pub fn forgotten_until(&self) -> Timestamp {
         self.ring.lock().gone_at
     }
@@ -172,7 +173,7 @@ mod tests {
 
     // Case 50.
     #[test]
-    fn limit_applies_within_a_single_index() {
+    fn page_limit_can_split_events_with_one_index() {
         let events = Events::after(10, Timestamp::default());
         events.push(11, vec![event(11)]);
         events.push(

@@ -24,8 +24,8 @@ const SNAPSHOT_EVERY_BYTES_MAX: u64 = 256 << 20;
 const KEEP_BYTES: u64 = 32 << 20;
 /// The number of entries to keep when the log has too many segments.
 const KEEP_ENTRIES_MIN: u64 = 1;
-/// The number of segments above which the log is purged regardless of its size, since every start
-/// opens a new segment. The limit grows with the snapshot interval.
+/// The number of segments above which the log is purged regardless of its size. This is needed
+/// because every restart opens a new segment. The limit grows with the snapshot interval.
 const SEGMENTS_MAX: u64 = 4;
 /// How often the log's size is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,9 +71,9 @@ pub(super) async fn run_housekeeping(house: Housekeeping) {
         let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
         let is_long = segments > SEGMENTS_MAX.saturating_add(more);
         due |= appended.saturating_sub(at_last_snapshot) > every;
-        // Take one snapshot each time the log becomes too long; the code below purges up to it.
-        // Take another if as much has been appended again, because writers can refill the log
-        // between two checks.
+        // Take a snapshot when the log first has too many segments, so that the code below can
+        // purge it. Take another after each further `SEGMENTS_MAX` segments of data, because
+        // writers can refill the log between two checks.
         let behind_snapshot = appended.saturating_sub(at_last_snapshot);
         due |=
             is_long && (!was_long || behind_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
@@ -97,8 +97,8 @@ pub(super) async fn run_housekeeping(house: Housekeeping) {
         };
         let few = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
         let upto = if is_long { few } else { few.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
-        // Raft may defer the purge for a lagging manager, and must not be given a lower index in
-        // the meantime.
+        // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and
+        // must not be given a lower index in the meantime.
         if upto > asked.max(purged.unwrap_or(0)) {
             asked = upto;
             if let Err(fatal) = raft.trigger().purge_log(upto).await {

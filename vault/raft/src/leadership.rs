@@ -22,8 +22,8 @@ const RECENT_RESPONSE_MS: u64 = 400;
 /// How long a leader waits for another manager to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns a receiver that tracks whether this manager is the leader, and records in `begun` when
-/// it was elected.
+/// Returns a receiver that tracks whether this manager is the leader. Each time the manager is
+/// elected, the time is recorded in `begun`.
 pub(super) fn watch_leadership(
     raft: &Raft<Types, Machine>,
     begun: LastEventTime,

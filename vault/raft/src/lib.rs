@@ -30,7 +30,7 @@ pub use consensus::{Consensus, ConsensusOptions, ProposeError};
 pub use deadline::with_call_deadline;
 pub use machine::{RestoreError, View};
 pub use members::{MemberChange, MemberChangeError, MemberStatus, RaftStatus};
-pub use network::{RpcHandler, carried_from, carried_to};
+pub use network::{RpcHandler, data_keys_from, data_keys_to};
 pub use reads::Freshness;
 pub use recover::{SalvagedState, Store};
 pub use start::StartError;

@@ -59,7 +59,7 @@ pub(crate) struct SnapshotFile {
     pub name: String,
     /// A guard that removes the temporary file of a received snapshot when it is dropped.
     pub draft: Option<Arc<DraftFile>>,
-    /// The view decoded on arrival. Boxed, since every Raft message is sized to hold a snapshot.
+    /// The view decoded from a received snapshot. Boxed to keep Raft's message type small.
     pub read: Option<Box<View>>,
 }
 
@@ -117,8 +117,8 @@ pub enum RestoreError {
         #[source]
         source: CodecError,
     },
-    #[error("snapshots/{name}: found {found} records, expected {said}")]
-    Incomplete { name: String, found: u64, said: u64 },
+    #[error("snapshots/{name}: found {found} records, expected {expected}")]
+    Incomplete { name: String, found: u64, expected: u64 },
 }
 
 /// The Raft state machine. It publishes the state itself rather than a copy. Entries modify the
@@ -126,7 +126,7 @@ pub enum RestoreError {
 pub(super) struct Machine {
     published: watch::Sender<View>,
     events: Events,
-    shelf: Arc<SnapshotContext>,
+    context: Arc<SnapshotContext>,
     newest: NewestSnapshot,
 }
 
@@ -135,35 +135,36 @@ type NewestSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
 impl Machine {
     /// Loads the newest snapshot, if there is one.
-    pub(super) fn restore(shelf: SnapshotContext) -> Result<Self, RestoreError> {
+    pub(super) fn restore(context: SnapshotContext) -> Result<Self, RestoreError> {
         let io = |name: &str| {
             let name = name.to_owned();
             move |source| RestoreError::Io { name, source }
         };
-        let names = shelf.folder.names().map_err(io("the directory"))?;
+        let names = context.folder.names().map_err(io("the directory"))?;
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
-            shelf.folder.remove(draft).map_err(io(draft))?;
+            context.folder.remove(draft).map_err(io(draft))?;
         }
         // Flush the snapshot's directory entry: its writer may have crashed before doing so.
-        shelf.folder.flush().map_err(io("the directory"))?;
+        context.folder.flush().map_err(io("the directory"))?;
         let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
         let mut snapshot = None;
         if let Some(name) = newest {
-            view = read_view(&name, shelf.folder.as_ref(), &shelf.keys.ring(), shelf.cluster)?;
-            let folder = Arc::clone(&shelf.folder);
+            view =
+                read_view(&name, context.folder.as_ref(), &context.keys.ring(), context.cluster)?;
+            let folder = Arc::clone(&context.folder);
             snapshot = Some((view.meta(), SnapshotFile { folder, name, draft: None, read: None }));
         }
         let events = Events::after(view.state.index(), view.state.clock());
         Ok(Self {
             published: watch::Sender::new(view),
             events,
-            shelf: Arc::new(shelf),
+            context: Arc::new(context),
             newest: Arc::new(Mutex::new(snapshot)),
         })
     }
 
-    /// Applies one entry, blocking readers only for that long, and wakes affected watchers.
+    /// Applies one entry and wakes the affected watchers. Readers are blocked while it runs.
     pub(super) fn apply_one(&self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
         let mut outcome = None;
         self.published.send_if_modified(|view| {
@@ -203,12 +204,10 @@ impl Machine {
         self.published.borrow().applied.map(|id| id.index())
     }
 
-    /// Returns the event feed for watchers.
     pub(super) fn events(&self) -> Events {
         self.events.clone()
     }
 
-    /// Subscribes to the published views.
     pub(super) fn views(&self) -> watch::Receiver<View> {
         self.published.subscribe()
     }
@@ -222,7 +221,6 @@ pub(super) struct ApplyEffects {
 }
 
 impl ApplyEffects {
-    /// Returns the audit records.
     pub(super) fn audited(self) -> Vec<coffer_audit::Record> {
         self.audited
     }
@@ -234,7 +232,7 @@ impl View {
         self.applied.as_ref().map_or(0, |id| id.index())
     }
 
-    /// Runs work that grows with the number of tasks, away from the threads that serve Raft.
+    /// Runs slow work on a blocking thread, so that it does not delay Raft.
     pub async fn on_other_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&State) -> T + Send + 'static,
@@ -290,7 +288,8 @@ impl View {
             command.action,
             Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
         );
-        // The end of a canary has no caller, but counts against its author's share of the audit.
+        // Ending a canary has no caller, so the record counts toward the audit quota of the user
+        // who started the canary.
         let ended = touched.first().filter(|_| actor.is_none());
         let author = ended.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
         let issued_before = self.state.issued().count();
@@ -367,7 +366,7 @@ impl RaftStateMachine<Types> for Machine {
             let outcome = self.apply_any(entry, &mut done).await?;
             answers.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
-        self.shelf.audit.record_applied(done.audited);
+        self.context.audit.record_applied(done.audited);
         if let Some(last) = last {
             self.events.push(last, done.events);
         }
@@ -380,7 +379,7 @@ impl RaftStateMachine<Types> for Machine {
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
             view: self.published.borrow().clone(),
-            shelf: Arc::clone(&self.shelf),
+            context: Arc::clone(&self.context),
             newest: Arc::clone(&self.newest),
         }
     }
@@ -391,7 +390,7 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
         let SnapshotFile { folder, name: came_as, draft: _draft, read } = snapshot;
-        let (ring, cluster) = (self.shelf.keys.ring(), self.shelf.cluster);
+        let (ring, cluster) = (self.context.keys.ring(), self.context.cluster);
         let again = || read_view(&came_as, folder.as_ref(), &ring, cluster);
         let view = read.map_or_else(again, |view| Ok(*view)).map_err(io::Error::other)?;
         if view.meta() != *meta {
@@ -399,8 +398,8 @@ impl RaftStateMachine<Types> for Machine {
         }
         let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
-        folder::replace(self.shelf.folder.as_ref(), &name, &folder.read(&came_as)?)?;
-        let folder = Arc::clone(&self.shelf.folder);
+        folder::replace(self.context.folder.as_ref(), &name, &folder.read(&came_as)?)?;
+        let folder = Arc::clone(&self.context.folder);
         *self.newest.lock() =
             Some((meta.clone(), SnapshotFile { folder, name, draft: None, read: None }));
         let (index, at) = (view.state.index(), view.state.clock());
@@ -418,7 +417,7 @@ impl RaftStateMachine<Types> for Machine {
 /// A builder that writes a snapshot of one view while entries continue to be applied.
 pub(super) struct Builder {
     view: View,
-    shelf: Arc<SnapshotContext>,
+    context: Arc<SnapshotContext>,
     newest: NewestSnapshot,
 }
 
@@ -426,9 +425,9 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (view, shelf) = (self.view.clone(), Arc::clone(&self.shelf));
-        let name = simulation::blocking(move || write_view(&view, &shelf)).await??;
-        let folder = Arc::clone(&self.shelf.folder);
+        let (view, context) = (self.view.clone(), Arc::clone(&self.context));
+        let name = simulation::blocking(move || write_view(&view, &context)).await??;
+        let folder = Arc::clone(&self.context.folder);
         let (meta, snapshot) =
             (self.view.meta(), SnapshotFile { folder, name, draft: None, read: None });
         *self.newest.lock() = Some((meta.clone(), snapshot.clone()));
@@ -442,25 +441,25 @@ fn snapshot_name(view: &View) -> String {
 }
 
 /// Writes a snapshot of `view` and removes older snapshots. Returns the file name.
-pub(super) fn write_view(view: &View, shelf: &SnapshotContext) -> io::Result<String> {
+pub(super) fn write_view(view: &View, context: &SnapshotContext) -> io::Result<String> {
     // Entries covered by a snapshot may be purged, so their audit records must be flushed first.
-    shelf.audit.flush()?;
-    let ring = shelf.keys.ring();
+    context.audit.flush()?;
+    let ring = context.keys.ring();
     let name = write_snapshot(
         view,
-        Arc::clone(&shelf.folder),
+        Arc::clone(&context.folder),
         ring.in_use(view.state.key_in_use()),
-        shelf.cluster,
+        context.cluster,
     )?;
-    for old in shelf.folder.names()? {
+    for old in context.folder.names()? {
         if old.ends_with(SNAPSHOT_SUFFIX) && old < name {
-            shelf.folder.remove(&old)?;
+            context.folder.remove(&old)?;
         }
     }
     Ok(name)
 }
 
-/// Writes a view as a snapshot. Returns the file's name.
+/// Writes a view to a snapshot file, and returns the file name.
 pub(super) fn write_snapshot(
     view: &View,
     folder: Arc<dyn Folder>,
@@ -521,7 +520,7 @@ fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
     records
 }
 
-/// Reads a snapshot. Fails unless all of it can be read.
+/// Reads a snapshot. Fails if it is incomplete or any record is invalid.
 pub(crate) fn read_view(
     name: &str,
     folder: &dyn Folder,
@@ -539,7 +538,7 @@ pub(crate) fn read_view(
     }
     read?;
     let incomplete =
-        |(found, said)| RestoreError::Incomplete { name: name.to_owned(), found, said };
+        |(found, expected)| RestoreError::Incomplete { name: name.to_owned(), found, expected };
     reading.finish().map_err(incomplete)
 }
 
@@ -550,7 +549,7 @@ pub(super) struct ViewRestorer {
     applied: Option<LogId>,
     membership: StoredMembership,
     records: u64,
-    said: Option<u64>,
+    expected: Option<u64>,
 }
 
 impl ViewRestorer {
@@ -561,9 +560,9 @@ impl ViewRestorer {
 
     /// Returns the view, or the actual and expected record counts if they differ.
     pub(super) fn finish(self) -> Result<View, (u64, u64)> {
-        let (found, said) = (self.records, self.said.unwrap_or(u64::MAX));
-        if found != said {
-            return Err((found, said));
+        let (found, expected) = (self.records, self.expected.unwrap_or(u64::MAX));
+        if found != expected {
+            return Err((found, expected));
         }
         let Self { state, applied, membership, .. } = self;
         Ok(View { state: state.finish(), applied, membership })
@@ -579,7 +578,7 @@ impl ViewRestorer {
                 codec::restore(Record::Start(start), &mut self.state)
             }
             Record::End(end) => {
-                self.said = Some(end.records);
+                self.expected = Some(end.records);
                 Ok(())
             }
             other => {

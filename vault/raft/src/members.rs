@@ -27,7 +27,7 @@ pub struct RaftStatus {
     /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
     pub is_leader: bool,
-    /// The last entry of this manager's log.
+    /// The index of the last entry in this manager's log.
     pub last_index: u64,
     pub applied_index: u64,
     pub snapshot_index: u64,
@@ -51,10 +51,11 @@ pub struct MemberStatus {
     pub keys: Vec<KeyPin>,
     pub is_voter: bool,
     /// Whether the change in progress removes this member from the voters.
-    pub is_going: bool,
+    pub is_losing_vote: bool,
     /// Whether the change in progress adds this member to the voters.
-    pub is_coming: bool,
-    /// On the leader, the last entry that this member is known to have on disk.
+    pub is_gaining_vote: bool,
+    /// The index of the last entry that this member is known to have on disk. Only set on the
+    /// leader.
     pub matched: Option<u64>,
     /// On the leader, the milliseconds since this member last responded, or since the election if
     /// it never has.
@@ -64,7 +65,8 @@ pub struct MemberStatus {
 /// A change to the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Makes these the voters. Former voters leave the membership.
+    /// Replaces the set of voters. Any voter that is not in the new set is removed from the
+    /// membership.
     SetVoters(BTreeSet<u64>),
     /// Updates a member's address and keys, or adds it as a learner.
     SetMember(ListedManager),
@@ -176,7 +178,7 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
 /// Checks for lost quorum without building the full status, because this runs for every command.
 pub(super) fn has_lost_quorum(raft: &Raft<Types, Machine>) -> bool {
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
-    // Only a leader receives acknowledgments.
+    // Only a leader receives acknowledgments, so this is always false on a follower.
     let is_old =
         acked.is_some_and(|acked| acked.elapsed() >= Duration::from_millis(LEADER_SILENT_MS));
     is_old && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
@@ -203,8 +205,8 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         addr: member.addr.clone(),
         keys: member.keys.clone(),
         is_voter: voters.contains(id),
-        is_going: voters.contains(id) && !next.contains(id),
-        is_coming: voters.contains(id) && !before.contains(id),
+        is_losing_vote: voters.contains(id) && !next.contains(id),
+        is_gaining_vote: voters.contains(id) && !before.contains(id),
         matched: matched.get(id).copied().flatten().map(|id| id.index()),
         silent_millis: beat
             .get(id)
@@ -231,7 +233,8 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     }
 }
 
-/// Changes the membership, provided that it is still the one at `index`.
+/// Changes the membership, provided that the current membership is still the one at log index
+/// `index`.
 pub(super) async fn change(
     raft: &Raft<Types, Machine>,
     index: u64,
@@ -278,15 +281,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_voter_check_ignores_learners() {
+    fn sole_voter_check_ignores_learners() {
         let member = |raft_id, is_voter| MemberStatus {
             raft_id,
             node_id: String::new(),
             addr: String::new(),
             keys: Vec::new(),
             is_voter,
-            is_going: false,
-            is_coming: false,
+            is_losing_vote: false,
+            is_gaining_vote: false,
             matched: None,
             silent_millis: None,
         };

@@ -1,4 +1,5 @@
-//! The Raft transport: gRPC over the peer link, with a separate connection for each purpose.
+//! The Raft transport, which uses gRPC between managers, with a separate connection for each kind
+//! of traffic.
 
 mod client;
 mod envelope;
@@ -11,4 +12,4 @@ pub(super) use envelope::Envelope;
 pub(super) use late::LateResponses;
 pub(super) use server::LastEventTime;
 pub use server::RpcHandler;
-pub use wire::{carried_from, carried_to};
+pub use wire::{data_keys_from, data_keys_to};

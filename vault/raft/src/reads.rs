@@ -1,4 +1,4 @@
-//! Read freshness, and the index that a view must reach to provide it. A leader confirms its
+//! Determines which log index the local state must reach before a read. A leader confirms its
 //! leadership with the other managers, and a follower asks the leader. Concurrent reads share one
 //! request.
 

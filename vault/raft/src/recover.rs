@@ -1,6 +1,6 @@
-//! Recovers a cluster that has lost its quorum from a single manager. Everything on that manager's
-//! disk, including entries that may never have been committed, becomes a snapshot in which it is
-//! the only voter.
+//! Uses a single manager's data to recover a cluster that has lost its quorum. Everything on that
+//! manager's disk, including entries that may never have been committed, becomes a snapshot in
+//! which that manager is the only voter.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub struct Store {
     pub cluster: ClusterId,
     pub keys: Arc<Keys>,
     pub log_key: LogKey,
-    pub log_place: log::LogLocation,
+    pub log_location: log::LogLocation,
     pub log_options: log::Options,
     pub snapshot_folder: Arc<dyn Folder>,
     pub audit: Audit,
@@ -51,16 +51,17 @@ pub struct SalvagedState {
 impl Store {
     /// Reads the newest snapshot and all of the log.
     pub async fn salvage(self) -> Result<SalvagedState, StartError> {
-        let Self { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = self;
-        let shelf =
+        let Self { cluster, keys, log_key, log_location, log_options, snapshot_folder, audit } =
+            self;
+        let context =
             SnapshotContext { folder: snapshot_folder, keys, audit: audit.clone(), cluster };
-        let machine = Machine::restore(shelf)?;
+        let machine = Machine::restore(context)?;
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             pulse: Pulse::default(),
         };
-        let opened = log::open_with(log_place, log_key, log_options, hooks, &mut |_, _| {});
+        let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
         let mut next = machine.applied_index().map_or(0, |index| index.saturating_add(1));
@@ -91,8 +92,9 @@ impl Store {
 }
 
 impl SalvagedState {
-    /// Makes the other managers workers, and gives this one a new peer key. This is part of the
-    /// snapshot, so that no crash can leave the records of the old cluster in the new one.
+    /// Demotes the other managers to workers, and gives this manager a new peer key. These changes
+    /// are part of the snapshot, so that a crash cannot leave the old cluster's manager records in
+    /// the new cluster.
     fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
         let admit = Action::Node(NodeAction::ChangeSeat(
             id,
@@ -119,25 +121,26 @@ impl SalvagedState {
         let unlisted = || io::Error::other("this manager's log does not list it as a manager");
         let own = self.fence_others(id, raft_id, key);
         let membership = sole_voter(own.ok_or_else(|| StartError::Salvage(unlisted()))?);
-        // Reusing this log ID is safe: no other manager knows the new entry or will be contacted
-        // again.
+        // Reusing the last log ID for the new membership is safe, because the other managers will
+        // never be contacted again and so will never see it.
         let last = self
             .view
             .applied
             .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
         self.view.applied = Some(last);
         self.view.membership = StoredMembership::new(Some(last), membership);
-        let Store { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = to;
-        let shelf = SnapshotContext { folder: snapshot_folder, keys, audit, cluster };
+        let Store { cluster, keys, log_key, log_location, log_options, snapshot_folder, audit } =
+            to;
+        let context = SnapshotContext { folder: snapshot_folder, keys, audit, cluster };
         let view = self.view;
-        let written = tokio::task::spawn_blocking(move || write_view(&view, &shelf)).await;
+        let written = tokio::task::spawn_blocking(move || write_view(&view, &context)).await;
         written.map_err(io::Error::other).flatten().map_err(StartError::Salvage)?;
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             pulse: Pulse::default(),
         };
-        let opened = log::open_with(log_place, log_key, log_options, hooks, &mut |_, _| {});
+        let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
         // Ensure that the next term is higher than any this manager has taken part in.

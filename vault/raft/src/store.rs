@@ -111,8 +111,9 @@ impl LogStore {
         Ok(Self(Arc::new(Shared { cache, writer, reader, appended, flushed })))
     }
 
-    /// Sets a vote if there is none. A snapshot without a vote was put there from outside Raft, and
-    /// the next term must be later than that of its last entry.
+    /// Sets a vote from the last applied entry if none is stored. This happens when a snapshot was
+    /// written outside Raft, such as by a restore, and ensures that the next term is higher than
+    /// the term of the snapshot's last entry.
     pub(super) fn vote_at_least(&self, applied: &LogId) {
         let log::Position { term, node, .. } = position(applied);
         self.0.cache.lock().vote.get_or_insert_with(|| Vote::new(term, node));
@@ -154,7 +155,8 @@ impl LogStore {
             read.into_iter().map(entry).collect::<io::Result<Vec<_>>>()
         };
         let mut entries = simulation::blocking(read).await??;
-        // A size-limited read stops here, and the caller requests the rest later.
+        // Append the cached entries only if the read is unlimited and the disk read was complete.
+        // Otherwise, the caller requests the rest later.
         if bytes_max == usize::MAX && as_u64(entries.len()) == from_disk.end - from_disk.start {
             entries.extend(cached);
         }
@@ -227,8 +229,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Keeps the commit index in memory and writes it with the next entry. It is allowed to lag,
-    /// and must not cost an extra flush.
+    /// Keeps the commit index in memory and writes it with the next entry. The stored index is
+    /// allowed to lag behind, so it is not worth an extra flush.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let mut cache = self.0.cache.lock();
         cache.committed = committed;

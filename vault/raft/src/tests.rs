@@ -70,7 +70,7 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
     let (recovered, writer) = opened.map_err(io::Error::other)?;
     let ring = Keyring::first(|key| key.fill(1)).map_err(io::Error::other)?;
     let disk_key = Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?);
-    let shelf = SnapshotContext {
+    let context = SnapshotContext {
         folder: home.folder("snapshots")?,
         audit: Audit::none(),
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
@@ -79,7 +79,7 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
     };
     // Disable the cache, so that flushed entries are read from disk.
     let log = LogStore::with_cache(recovered, writer, 0).map_err(io::Error::other)?;
-    Ok((log, Machine::restore(shelf).map_err(io::Error::other)?))
+    Ok((log, Machine::restore(context).map_err(io::Error::other)?))
 }
 
 #[test]
@@ -173,7 +173,7 @@ async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
         recovery_epoch: 1,
         dialer: Arc::new(Dialer::nowhere()),
         log_key: LogKey { context: Vec::new(), disk_key: Arc::clone(&disk_key) },
-        log_place: log::LogLocation {
+        log_location: log::LogLocation {
             folder: home.folder("log").unwrap(),
             mark: log::MarkFile { folder: Arc::clone(&home), name: "log.mark".into() },
         },
@@ -226,7 +226,7 @@ fn concurrent_proposals_succeed_until_raft_stops() {
 
 /// Raft drops a snapshot request while it is writing an older snapshot.
 #[test]
-fn snapshot_requested_during_another_is_still_written() {
+fn snapshot_request_during_a_running_snapshot_is_honored() {
     // Snapshots are written on a blocking thread. Allow only one such thread, and keep it busy.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
@@ -283,7 +283,7 @@ fn single_voter_never_loses_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_manager_with_founder_only_log_does_not_campaign() {
+async fn new_manager_with_partial_log_starts_no_election() {
     let folder = coffer_testkit::folder();
     let founder = consensus(&folder).await;
     founder.bootstrap(member(1)).await.unwrap();
@@ -307,7 +307,7 @@ async fn retry_fails_after_raft_stops() {
 }
 
 #[test]
-fn adopted_view_starts_with_one_new_manager() {
+fn restored_state_starts_with_one_new_manager() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (folder, other) = (coffer_testkit::folder(), coffer_testkit::folder());

@@ -10,7 +10,8 @@ use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_storage::log::Position;
 
-/// A command passing through the log. It is formatted as just the word "command".
+/// A command in the Raft log. `Debug` and `Display` print only the word "command", never its
+/// contents.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub Arc<Command>);
 
@@ -36,7 +37,7 @@ pub(crate) struct Member {
     pub node_id: String,
     /// The address that other managers connect to, as `IP:PORT`.
     pub addr: String,
-    /// The keys that the manager may authenticate with on the peer link.
+    /// The peer keys that the manager may use to authenticate to other managers.
     pub keys: Vec<KeyPin>,
 }
 

@@ -68,8 +68,8 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
     let received = loop {
         let mut parts = [IoSliceMut::new(&mut buffer)];
         match rustix::net::recvmsg(&socket, &mut parts, &mut control, flags) {
-            // If the peer died with unread requests, `ECONNRESET` is reported once, before its
-            // final messages.
+            // If the peer died without reading all our messages, the kernel reports `ECONNRESET`
+            // once, before it delivers the peer's final messages. Retry in order to read them.
             Err(Errno::INTR | Errno::CONNRESET) => {}
             other => break other?,
         }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn final_message_survives_unread_requests() {
+    fn last_message_arrives_even_if_peer_left_requests_unread() {
         let (near, far) = pair().unwrap();
         send(&far, b"never read", &[], Wait::No).unwrap();
         send(&near, b"last", &[], Wait::No).unwrap();

@@ -27,7 +27,7 @@ const PIDS_MAX: u64 = 1 << 22;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Confinement {
     pub has_seccomp: bool,
-    /// One control group per hierarchy.
+    /// The task's control groups, one per cgroup hierarchy.
     pub groups: Vec<Group>,
 }
 
@@ -57,7 +57,8 @@ impl Confiner {
     /// Probes the machine and logs any missing features. On cgroup v2, this moves the daemon into a
     /// child of its current group.
     pub fn of_machine(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
-        // Several daemons may share one group.
+        // Derive the parent group's name from the run directory, because several daemons may run in
+        // the same cgroup.
         let digest =
             ring::digest::digest(&ring::digest::SHA256, run_dir.as_os_str().as_encoded_bytes());
         let number = digest.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes);
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_leave_memory_for_the_daemon() {
+    fn task_memory_limit_leaves_room_for_the_daemon() {
         for (total_mib, expected) in [(512, 256), (2_048, 1_536), (102_400, 92_160)] {
             assert_eq!(memory_for_tasks(total_mib << 20) >> 20, expected);
         }

@@ -1,9 +1,9 @@
 //! Runs a task as a container on the local Docker Engine.
 //!
 //! Like a command, each container has a helper process (`cofferd launch container`). Both helpers
-//! use the same protocol, so the code that holds tasks, signals them, checks their health and reads
-//! their output does not need to tell them apart. The helper never sees a secret value: it only
-//! passes the file system along as a mount.
+//! use the same protocol, so the code that tracks tasks, signals them, checks their health and
+//! reads their output does not need to tell them apart. The helper never sees a secret value: it
+//! only passes the file system along as a mount.
 
 mod engine;
 mod frames;

@@ -39,8 +39,8 @@ pub(super) enum Report {
         first: u32,
         count: u32,
     },
-    /// Setup is complete, but the command has not started. Only the helper knows the PID in the
-    /// daemon's namespace.
+    /// Setup is complete, but the command has not started. The helper fills in `init_pid`, because
+    /// only it knows the init process's PID in the daemon's namespace.
     Ready {
         init_pid: u32,
     },

@@ -19,7 +19,8 @@ use super::launch::{LAUNCH, NAME, SELF};
 use super::limits::{REAP_MAX, REQUESTS_QUEUED_MAX};
 use super::task::{TaskExit, TaskMounts};
 
-/// The capacity of the queue of unread reports: ready, started and failed.
+/// The capacity of the queue of unread reports. It only needs to hold `Ready`, `Started` and
+/// `Failed`.
 const REPORTS_QUEUED_MAX: usize = 4;
 
 /// The caller's handle to a running helper. Dropping it stops the helper and its task.
@@ -114,7 +115,7 @@ fn spawn(role: Option<&str>, socket: OwnedFd) -> io::Result<Child> {
 
 struct Driver {
     socket: AsyncChannel,
-    /// `None` if another process started it.
+    /// The helper process, or `None` if a previous daemon started it.
     child: Option<Child>,
     requests: mpsc::Receiver<Request>,
     /// The channels for one-time reports and for health check results.
@@ -144,7 +145,8 @@ impl Driver {
             tokio::select! {
                 request = self.requests.recv() => match request {
                     None => return Err("task was abandoned".to_owned()),
-                    // If the helper has exited, its final report explains why and is read next.
+                    // Ignore send errors. If the helper has exited, its final report explains why,
+                    // and that report is read next.
                     Some(request) => drop(self.socket.send(&request.encode()).await),
                 },
                 message = self.socket.receive() => match message.map_err(lost)? {
@@ -173,7 +175,8 @@ impl Driver {
                     Report::Refused(text) => Err(text.clone()),
                     _ => Ok(None),
                 };
-                // A caller that is no longer reading reports still sees the exit status.
+                // Ignore errors. A caller that is no longer reading reports still sees the exit
+                // status.
                 self.reports.0.try_send(report).ok();
                 result
             }
@@ -184,8 +187,8 @@ impl Driver {
 
 /// Asks the helper to exit and waits for it, killing it after a timeout.
 async fn reap(child: Option<Child>, socket: &AsyncChannel) {
-    // To the helper, this looks as if the daemon exited. The helper's end of the socket closes only
-    // when it dies.
+    // Shut down our end of the socket, which the helper treats as the daemon exiting. Then wait for
+    // the helper's end to close, which happens only when the helper dies.
     socket.hang_up();
     let silence = async { while let Ok(Some(_)) = socket.receive().await {} };
     let is_late = tokio::time::timeout(REAP_MAX, silence).await.is_err();

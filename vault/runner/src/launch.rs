@@ -48,8 +48,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Sets the process name and runs `role`. By default, the kernel would use the name of the
-/// `/proc/self/exe` link.
+/// Sets the process name and runs `role`. Otherwise the process would be named `exe`, after the
+/// `/proc/self/exe` link that started it.
 fn named(name: &CStr, role: fn() -> ExitCode) -> ExitCode {
     rustix::thread::set_name(name).ok();
     role()
@@ -62,7 +62,7 @@ fn upstream() -> Stdin {
 
 fn report(report: &Report, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure> {
     channel::send(upstream(), &report.encode(), descriptors, Wait::Yes)
-        .at(LaunchStep::Message, "upwards")
+        .at(LaunchStep::Message, "sending a report")
 }
 
 /// Receives the next message, or `None` if the peer is gone.

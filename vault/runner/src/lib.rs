@@ -4,7 +4,7 @@
 //! go into a command's environment.
 //!
 //! Three processes manage each task: the daemon, a helper (`cofferd launch`), and the init process
-//! of the task's PID namespace. Each exits when the one above it does, whatever the cause.
+//! of the task's PID namespace. Each exits when its parent does, whatever the cause.
 
 mod async_channel;
 pub mod channel;

@@ -16,8 +16,9 @@ pub(super) const SUBJECT_BYTES_MAX: usize = 4096;
 /// `SUBJECT_BYTES_MAX` bytes of warnings.
 pub(super) const CHECK_BYTES_MAX: usize = 3 * 1024;
 
-/// The maximum number of descriptors in a message. Handing a task to the supervisor needs the most,
-/// including two for its file system. A helper receives three.
+/// The maximum number of descriptors in a message. The message that saves a task with the
+/// supervisor has the most, including two for the task's file system. The message that starts a
+/// helper has three.
 pub(super) const DESCRIPTORS_MAX: usize = 8;
 
 /// The timeout for setting up a task. This normally takes milliseconds, so a timeout means that the

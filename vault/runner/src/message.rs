@@ -16,7 +16,8 @@ impl From<DecodeError> for std::io::Error {
     }
 }
 
-/// Returns no bytes. Only the upgrade tests add an extra field.
+/// Returns an empty slice. Only debug builds can append an unknown field, which the upgrade tests
+/// use.
 #[cfg(not(debug_assertions))]
 const fn later_field() -> &'static [u8] {
     &[]

@@ -98,11 +98,11 @@ const NEW_NAMESPACES: c_int = libc::CLONE_NEWNS
 /// The allowed socket families. A task shares the host's network, where any other family would
 /// expose more of the host or make the kernel load a module.
 const FAMILIES: [c_int; 4] = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
-/// Higher protocol numbers include MPTCP and SMC, whose TCP connections bypass the hook that blocks
-/// the node port.
+/// The highest socket protocol number allowed. Higher numbers include MPTCP and SMC, whose TCP
+/// connections bypass the hook that blocks the node port.
 const PROTOCOL_MAX: c_long = 255;
-/// The allowed `personality` arguments: plain Linux, 32-bit, a 2.6 version number, both, and the
-/// value that queries the current setting.
+/// The allowed `personality` arguments: `PER_LINUX`, `PER_LINUX32`, `UNAME26`, the last two
+/// combined, and the value that queries the current setting.
 const PERSONALITIES: [c_long; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// Offsets into the kernel's `struct seccomp_data`. The argument offsets refer to the low 32 bits,

@@ -32,7 +32,8 @@ pub const NAME: &str = "supervisor";
 /// The key under which the secrets file system is saved. Writing to its last descriptor unblocks
 /// all readers.
 pub const FILES: &str = "files";
-/// How long readers wait for a daemon. After that they get an error, and the tasks are stopped.
+/// How long processes that read secrets wait for a new daemon to start. After that they get an
+/// error, and the tasks are stopped.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// A daemon that ran for longer than this is restarted immediately.
 const MIN_UPTIME: Duration = Duration::from_millis(500);
@@ -52,14 +53,16 @@ struct Entry {
 
 /// Runs the supervisor, which starts the daemon with `args`.
 pub fn run(args: Vec<OsString>) -> io::Result<ExitCode> {
-    // If this fails, the daemon reports the same problem.
+    // Protect this process from the OOM killer. Ignore errors, because the daemon makes the same
+    // call and reports the problem.
     coffer_os::oom::protect().ok();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { Supervisor::new(args)?.supervise().await })
 }
 
 struct Supervisor {
-    /// The daemon is started by path, so that replacing the file upgrades it.
+    /// The path of the daemon's executable. Starting the daemon by path means that replacing the
+    /// file upgrades it.
     program: PathBuf,
     args: Vec<OsString>,
     kept: BTreeMap<String, Arc<Entry>>,
@@ -75,13 +78,14 @@ struct Supervisor {
     is_replaced: bool,
     /// The time at which to stop waiting for a daemon and unblock readers.
     deadline: Option<Instant>,
-    /// Checks that the secrets file system is being served.
+    /// The probe that checks that the secrets file system is being served.
     pulse: Option<Pulse>,
 }
 
 impl Supervisor {
     fn new(args: Vec<OsString>) -> io::Result<Self> {
-        // Adopt the tasks of a daemon that dies.
+        // Become a subreaper, so that the task helpers are reparented to this process if the daemon
+        // dies.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         Ok(Self {
             program: std::env::current_exe()?,
@@ -137,16 +141,16 @@ impl Supervisor {
     /// slow to read them.
     fn hand_over(&self, socket: &OwnedFd) -> io::Result<()> {
         let (socket, kept) = (socket.try_clone()?, self.kept.clone());
-        let telling = move || {
+        let send_entries = move || {
             for (key, entry) in kept {
                 let word = SupervisorMessage::Keep { key, note: entry.note.clone() };
                 let files: Vec<_> = entry.files.iter().map(AsFd::as_fd).collect();
-                // If the daemon has died, the main loop handles that.
+                // Ignore errors. If the daemon has died, the main loop handles that.
                 send_message(socket.as_fd(), &word, &files, Wait::Yes).ok();
             }
             send_message(socket.as_fd(), &SupervisorMessage::All, &[], Wait::Yes).ok();
         };
-        std::thread::Builder::new().name("hand-over".to_owned()).spawn(telling)?;
+        std::thread::Builder::new().name("hand-over".to_owned()).spawn(send_entries)?;
         Ok(())
     }
 
@@ -169,7 +173,7 @@ impl Supervisor {
             if status.is_some() || waits {
                 // Process the daemon's final messages.
                 std::iter::from_fn(|| receive_message(socket.as_fd(), Wait::No).ok()?)
-                    .for_each(|said| self.take(said));
+                    .for_each(|received| self.take(received));
                 return Ok(status);
             }
             let late = until(self.deadline);
@@ -178,8 +182,8 @@ impl Supervisor {
             let silent = self.pulse.as_ref().filter(|_| self.deadline.is_none());
             let hangs = until(silent.map(Pulse::silent_at));
             tokio::select! {
-                said = listen(&socket), if is_open => match said {
-                    Ok(Some(said)) => self.take(said),
+                received = listen(&socket), if is_open => match received {
+                    Ok(Some(received)) => self.take(received),
                     Ok(None) => (is_open, look_at) = (false, Instant::now() + EXIT_GRACE),
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
@@ -194,14 +198,14 @@ impl Supervisor {
                     kill_process(daemon, Signal::KILL).ok();
                 }
                 () = sleep_until(look_at) => {
-                    let has_heir = self.has_served && !self.is_stopping;
+                    let will_restart = self.has_served && !self.is_stopping;
                     // While its descriptors are open, the daemon may just be waiting for a slow
                     // disk, so check twice.
                     let is_stuck = is_stuck(daemon) && (!is_open || replace(&mut was_stuck, true));
-                    if is_stuck && !has_heir {
+                    if is_stuck && !will_restart {
                         self.free_readers();
                     }
-                    waits = is_stuck && has_heir;
+                    waits = is_stuck && will_restart;
                     look_at = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
                 }
                 () = late => self.give_up(daemon),
@@ -247,15 +251,15 @@ impl Supervisor {
 
     fn end(&mut self, daemon: Pid) {
         self.is_stopping = true;
-        // The daemon may already have exited.
+        // Ignore errors, because the daemon may already have exited.
         kill_process(daemon, Signal::TERM).ok();
     }
 
     /// Makes current and future reads of secrets fail instead of blocking.
     fn free_readers(&self) {
-        let valve = self.kept.get(FILES).and_then(|entry| entry.files.last());
-        if let Some(valve) = valve {
-            rustix::io::write(valve, b"1").ok();
+        let abort_handle = self.kept.get(FILES).and_then(|entry| entry.files.last());
+        if let Some(abort_handle) = abort_handle {
+            rustix::io::write(abort_handle, b"1").ok();
         }
     }
 
@@ -265,7 +269,8 @@ impl Supervisor {
         tracing::error!("timed out waiting for the daemon: unblocking readers and stopping tasks");
         self.free_readers();
         self.kept.clear();
-        // The daemon may already have adopted the resources that were just released.
+        // Kill the daemon, because it may already have adopted the resources that were just
+        // released.
         kill_process(daemon, Signal::KILL).ok();
     }
 }

@@ -41,7 +41,7 @@ pub enum TaskExit {
     OutOfMemory {
         is_at_own_limit: bool,
     },
-    /// The helper died or failed and took the task with it, so the task's exit status is unknown.
+    /// The helper died or failed, which also killed the task, so the task's exit status is unknown.
     Lost(String),
 }
 

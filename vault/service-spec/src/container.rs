@@ -14,7 +14,7 @@ use crate::fields::{omit_empty, unless_0};
 use crate::message_error::{MessageError, word};
 use crate::request_json::{JsonObject, RequestJsonError, bad};
 
-/// Returns `None` if no option is set.
+/// Converts container options to a message. Returns `None` if no option is set.
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
     let ContainerOptions { labels, mounts, network, ports, limits, reserved, .. } = options;
     let ContainerOptions { privileges, dns, sysctls, ulimits, is_read_only, .. } = options;
@@ -289,8 +289,8 @@ fn hosts_from(line: &str) -> Vec<String> {
     [first].into_iter().chain(words).map(|name| format!("{name}:{address}")).collect()
 }
 
-/// Returns whether the image's health check is disabled. Its timing cannot be overridden without
-/// also giving a test.
+/// Returns whether the image's health check is disabled. Adds a warning if the check has timing
+/// options but no test, because those options are ignored.
 fn has_no_health_check(
     check: JsonObject<'_>,
     warnings: &mut Vec<String>,

@@ -36,8 +36,9 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
             "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
-    // As in Swarm, any later change clears the last update's status, even if it replaces no task.
-    // Otherwise clients would not wait for that change.
+    // As in Swarm, any later change to the service clears the status of the last update, even if
+    // the change replaces no task. Otherwise, clients would see the old status and not wait for the
+    // new change.
     let is_past = |update: &&Update| {
         let ended = update.ended_at.map(|at| i64::try_from(at.nanos()).unwrap_or(i64::MAX));
         ended.is_some_and(|ended| ended < service.updated_at)
@@ -193,8 +194,8 @@ fn health(check: &Health) -> Value {
         [shell, flag, line] if [shell, flag] == SHELL => json!(["CMD-SHELL", line]),
         _ => ["CMD"].into_iter().chain(words).collect(),
     };
-    // Omit the default, because clients that predate this field compare the response with what they
-    // sent.
+    // Omit `StartInterval` if it has the default value, because clients that predate the field
+    // compare the response with what they sent.
     let unsaid = Health::of(Vec::new()).start_interval_ns;
     omit_empty(vec![
         ("Test", test),
@@ -206,8 +207,8 @@ fn health(check: &Health) -> Value {
     ])
 }
 
-/// Formats a file's UID or GID. Docker's JSON always has an owner, even if the file defaults to the
-/// task's user.
+/// Formats a file's UID or GID. Docker's JSON requires an owner, so 0 is shown if the file defaults
+/// to the task's user.
 fn shown_owner(id: Option<u32>) -> String {
     id.unwrap_or(0).to_string()
 }

@@ -27,7 +27,8 @@ pub struct JsonObject<'a> {
     path: &'static str,
 }
 
-/// Returns whether a value is a Go zero value. Go clients send many of these.
+/// Returns whether a value is a Go zero value. Go clients send zero values for fields that are not
+/// set.
 fn is_zero_value(value: &Value) -> bool {
     match value {
         Value::Null => true,

@@ -22,14 +22,14 @@ use super::errors::OrStatus as _;
 use super::read_consistency;
 use crate::node::Daemon;
 
-/// How long a call that works without a majority waits for the latest permissions before using this
-/// manager's local copy.
+/// How long to wait for the latest permissions during a call that does not need a majority. After
+/// this time, the manager's local copy is used.
 const FRESH_RIGHTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often permissions are rechecked on an idle stream.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often a stream to another machine checks that this manager has a majority, and how long it
-/// waits for one. Together they stay below the promised 30 s.
+/// How often a remote caller's stream checks that this manager has a majority, and how long each
+/// check may take. Their sum is below the documented limit of 30 s.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -37,8 +37,8 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub(super) struct Admission {
     pub rights: Rights,
-    /// The index of the latest state, if it was fetched, so that the handler need not fetch it
-    /// again.
+    /// The log index of the latest state, if the check caught up to it. The handler then does not
+    /// have to catch up again.
     pub newest: Option<u64>,
     pub refused: Option<Status>,
 }
@@ -64,7 +64,8 @@ pub(super) async fn admit(
         let rights = manager.rights_now(Some(actor));
         Admission { refused: require(&rights, who).or_status().err(), rights, newest }
     };
-    // These calls read nothing, and are checked again when they are applied.
+    // Create calls can be allowed based on local state, because they read nothing and are
+    // authorized again when they are applied.
     if matches!(call, Call::SecretsCreate | Call::ConfigsCreate) {
         let quick = judged(None);
         if quick.refused.is_none() {
@@ -78,7 +79,8 @@ pub(super) async fn admit(
         let waited = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
         waited.ok().and_then(Result::ok)
     } else {
-        // Lets calls that arrived together share one request to Raft, which is on another thread.
+        // Yield first, so that calls that arrived together can share one request to Raft, which
+        // runs on another thread.
         tokio::task::yield_now().await;
         Some(manager.catch_up().await?)
     };
@@ -107,7 +109,7 @@ fn require(rights: &Rights, who: CallRule) -> Result<(), AccessRefusal> {
         | CallRule::Managers
         | CallRule::Nodes
         | CallRule::Certified
-        | CallRule::Anybody => {
+        | CallRule::AnyPeer => {
             Err(RefusalKind::Denied.because("this caller may not make this call"))
         }
     }

@@ -1,4 +1,4 @@
-//! The gate that authorizes and audits every call.
+//! The gate: middleware that authorizes and audits every call.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -22,22 +22,22 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::admission::{Admission, admit};
-use super::convert::{Admitted, Denied, DryRun, Touched};
+use super::convert::{Admitted, Denied, DryRun, TouchedObjects};
 use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, CallLimits, Quotas, Reservation};
 use super::{errors, read_consistency};
 use crate::node::Daemon;
 
-/// The maximum size of a login request: the longest JWT plus overhead. A signature from the largest
-/// SSH key is shorter.
+/// The maximum size of a login request, which is the size of the longest JWT plus overhead. SSH
+/// signatures are shorter than that, even with the largest key.
 const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);
 
 /// The maximum number of characters of a denial message kept in the audit log.
 const DETAIL_CHARS_MAX: usize = 255;
 
-/// Returns the quota terms for an operator's call. Calls that have their own queues or buffer their
-/// response reserve more.
+/// Returns the memory and time limits for an operator's call. Calls that have their own queues or
+/// buffer their response reserve more memory.
 fn terms(call: Call) -> CallLimits {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
@@ -54,7 +54,7 @@ fn terms(call: Call) -> CallLimits {
 pub(super) struct GateLayer {
     daemon: Arc<Daemon>,
     quotas: Quotas,
-    /// Raft's runtime, on which the gate is created.
+    /// The main runtime, which runs Raft. It is the current runtime when the gate is created.
     main: Handle,
 }
 
@@ -168,8 +168,8 @@ impl GateLayer {
                 _ => "this caller may not make this call".to_owned(),
             }));
         }
-        // The connection keeps its unauthenticated quota and audit treatment, even after its key
-        // has become a session.
+        // A connection that was opened without a session may only log in, even after the login
+        // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
         if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != CallRule::Login {
             return Err(Status::unauthenticated(
                 "you are not logged in, or your login has expired: run coffer login",
@@ -243,9 +243,10 @@ impl CallAudit {
         Self { call, admitted, key, rights: Rights::default() }
     }
 
-    /// Counts the call, and audits it unless it was already audited through the Raft log.
+    /// Counts the call in the metrics, and audits it unless it was already audited through the Raft
+    /// log.
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
-        let (code, touched) = (code_of(response), response.extensions().get::<Touched>());
+        let (code, touched) = (code_of(response), response.extensions().get::<TouchedObjects>());
         daemon.meters().calls.count(code.into());
         if self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
@@ -276,7 +277,8 @@ impl CallAudit {
         let rights = looked_up.as_ref().unwrap_or(&self.rights);
         let right =
             self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
-        let name = response.extensions().get::<Touched>().and_then(|one| one.name.as_deref());
+        let name =
+            response.extensions().get::<TouchedObjects>().and_then(|one| one.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
             Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
             None => rights.binding_for_some(verb, kind),
@@ -297,8 +299,9 @@ fn detail_of(response: &Response<Body>) -> String {
     text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect()
 }
 
-/// Whether a call may be dropped at any point when its client disconnects: it only reads, or it
-/// proposes one command, which applies as a whole or not at all. All others run to completion.
+/// Returns whether a call may be canceled at any point when its client disconnects. This is safe if
+/// the call only reads, or proposes a single command, which is applied atomically. All other calls
+/// run to completion.
 fn is_cancellable(call: Call) -> bool {
     matches!(
         call.who(),
@@ -315,15 +318,16 @@ async fn with_deadline<E>(
     if is_one_change { with_call_deadline(answer).await } else { answer.await }
 }
 
-/// Returns whether a call only reads the state or proposes a change. Other calls, such as creating,
-/// joining or restoring a cluster, may take longer.
+/// Returns whether a call only reads the state or proposes one change, and therefore has the
+/// standard deadline. Other calls, such as creating, joining or restoring a cluster, may take
+/// longer.
 fn is_one_change(path: &str) -> bool {
     let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
     matches!(service, Some(("Secrets" | "Configs" | "Services" | "Nodes", _)))
 }
 
-/// Classifies a peer that the socket's file mode has already admitted. The user of a rootless
-/// daemon is root in that daemon's namespace.
+/// Determines the kind of caller. A local peer has already passed the socket's permission check.
+/// The user who runs a rootless daemon appears as root in the daemon's user namespace.
 pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
     static OWN: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {

@@ -1,5 +1,5 @@
-//! Authorizes every call on the node port. A certificate or peer key only proves a key: the node's
-//! record, or Raft's membership for a peer key, decides what the caller may do.
+//! Authorizes every call on the node port. The handshake only proves that the caller has a key. The
+//! caller's permissions come from its node record or, for a peer key, from Raft's membership.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -43,8 +43,8 @@ impl NodeGateLayer {
         Self { daemon, is_for_strangers: false, quotas: Quotas::default() }
     }
 
-    /// Creates a gate that treats every caller as unauthenticated, even if it has since gained a
-    /// node record. That server only offers unauthenticated calls.
+    /// Creates a gate that treats every caller as unauthenticated, even one whose node record has
+    /// appeared since it connected. It guards the server that only offers unauthenticated calls.
     pub(super) fn for_strangers(daemon: Arc<Daemon>) -> Self {
         Self { daemon, is_for_strangers: true, quotas: Quotas::default() }
     }
@@ -100,7 +100,8 @@ where
                 });
                 let refusal = || refusal(proven);
                 let counted = || judge.and_then(|_| quota_for(caller, call, claim));
-                // Until its peers have had time to report removals, a manager trusts none of them.
+                // A starting manager rejects calls from other managers, except probes, until it has
+                // had time to learn whether any of them were removed.
                 let is_starting = judge.is_some_and(|manager| !manager.dialer().is_raft_started());
                 if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
                     Err(Status::unavailable("this manager is starting"))
@@ -131,19 +132,21 @@ where
     }
 }
 
-/// Returns the quota key and terms for a call. Unauthenticated connections have separate limits.
+/// Returns the quota key and the limits for a call. Unauthenticated connections are limited
+/// elsewhere.
 fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(LimitKey, CallLimits)> {
     match caller {
         Caller::Worker => {
             let id = NodeId::parse(&claim?.node).ok()?;
-            // Two messages may be queued for a node that does not read them.
+            // Reserve memory for two assignment messages, which is how many can be queued if the
+            // node stops reading.
             let is_large = call == Call::DispatcherAssignments;
             let least_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
             // The first message of a task's log stream may arrive late.
             let terms = CallLimits { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
             Some((LimitKey::Node(id), terms))
         }
-        // A `Stranger` here had more privileges when it connected.
+        // A caller can only be a `Stranger` here if it has lost privileges since it connected.
         Caller::Certified | Caller::Stranger => {
             let longest = STRANGER_MESSAGE_BYTES_MAX;
             Some((
@@ -196,7 +199,7 @@ fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: 
     let is_valid = claim.not_after_secs >= now_secs && claim.cluster == cluster.as_str();
     let id = NodeId::parse(&claim.node).ok().filter(|id| is_valid && !state.was_removed(*id));
     let Some(id) = id else { return Caller::Stranger };
-    if state.node(id).is_some_and(|node| node.is_proven_by(KeyPin(*claim.key.bytes()))) {
+    if state.node(id).is_some_and(|node| node.accepts_key(KeyPin(*claim.key.bytes()))) {
         return Caller::Worker;
     }
     if claim.role == leaf::Role::Manager { Caller::Certified } else { Caller::Stranger }
@@ -279,7 +282,8 @@ mod tests {
         use leaf::Role::{Manager, Worker};
         let state = state();
         for (n, role, key, now, expected) in [
-            // Only the peer link gives a manager's rights.
+            // A manager's certificate only grants a worker's rights. A manager's rights require the
+            // peer link.
             (1, Manager, 10, NOW, Caller::Worker),
             (1, Manager, 11, NOW, Caller::Worker),
             // The certificate expired while the connection was open.

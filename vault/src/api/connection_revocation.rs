@@ -31,14 +31,13 @@ use super::node_port_slots::NodePortSlots;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The check interval while a revoked connection is waiting to be closed.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a key must be in use before its predecessors are revoked. This gives workers time to
-/// learn a manager's new key.
+/// How long a node's new key must be in use before its previous keys are revoked. This gives
+/// workers time to learn a manager's new key.
 const KEY_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// The grace period for in-flight responses, such as one to a manager that demotes itself. New
 /// calls are rejected during this time.
 const RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
-/// The set of open connections.
 #[derive(Default)]
 pub(super) struct OpenConnections {
     all: Mutex<Vec<OpenConnection>>,
@@ -49,8 +48,8 @@ struct OpenConnection {
     proven: ProvenIdentity,
     /// Whether the connection is served as unauthenticated.
     is_strangers: bool,
-    /// The highest privilege that the peer has had. The connection is closed if it drops below
-    /// this.
+    /// The highest privilege level that the peer has had. The connection is closed if the peer's
+    /// level drops below it.
     was: PeerPrivilege,
     since: Instant,
     /// The time at which the privilege dropped.
@@ -59,8 +58,8 @@ struct OpenConnection {
 }
 
 impl OpenConnections {
-    /// Registers a connection. One from an unknown peer stays open, so that its calls fail with an
-    /// error message.
+    /// Registers a connection, and returns the signal that closes it. A connection from an unknown
+    /// peer is left open, so that its calls fail with an error message.
     pub(super) fn add(&self, proven: ProvenIdentity, caller: Caller, rank: Rank) -> CloseSignal {
         let (end, over) = oneshot::channel();
         let was = privilege_of(caller);
@@ -92,7 +91,8 @@ impl OpenConnections {
             if now > PeerPrivilege::Certified {
                 first_uses.extend(one.proven.node().and_then(|claim| first_use(state, claim)));
             }
-            // Anyone with the root key can open any number of these.
+            // Limit the lifetime of connections that have a certificate but no node record, because
+            // anyone with the root key can open any number of them.
             let is_late =
                 now == PeerPrivilege::Certified && one.since.elapsed() > STRANGER_CONNECTION_TTL;
             if now >= one.was && !is_late {
@@ -122,7 +122,8 @@ impl OpenConnections {
             let check = Throttle::begin();
             arrivals.record(&view.state);
             let (pause, mut first_uses) = self.check(&manager, &view.state, clock::now().secs());
-            // Managers call each other with their peer keys, so only this one sees its node key in use.
+            // Add this manager's own node key. Other managers never see it in use, because managers
+            // authenticate to each other with their peer keys.
             first_uses.extend(in_use(&manager).ok().and_then(|own| first_use(&view.state, &own)));
             let rest = check.end();
             used.retain(|key, _| first_uses.contains(key));
@@ -136,7 +137,8 @@ impl OpenConnections {
                 ending = tokio::spawn(revoke_former_keys(Arc::clone(&manager), known));
             }
             let found = if self.suspects.are_due() {
-                // Use a linearizable read, or a slow local disk could cause a false alarm.
+                // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a
+                // newly issued certificate for a forged one.
                 let newest = manager.read().await;
                 newest.map_or_else(|_| Vec::new(), |newest| self.suspects.found(&newest.state))
             } else {
@@ -161,8 +163,8 @@ impl OpenConnections {
     }
 }
 
-/// Revokes nodes' previous keys, which makes any copies useless. Failures are retried at the next
-/// check.
+/// Revokes the previous keys of these nodes, so that stolen copies become useless. Failures are
+/// retried at the next check.
 async fn revoke_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
         if let Err(error) = manager.act(Action::Node(NodeAction::EndFormerKeys(id, pin))).await {
@@ -180,7 +182,8 @@ enum PeerPrivilege {
     Manager,
 }
 
-/// Returns the node and key of a claim, if that is the node's newest key and older ones remain.
+/// Returns the node ID and key in a claim, if that key is the node's newest and its older keys have
+/// not been revoked yet.
 fn first_use(state: &State, claim: &Claim) -> Option<(NodeId, KeyPin)> {
     let (id, pin) = (NodeId::parse(&claim.node).ok()?, KeyPin(*claim.key.bytes()));
     state.has_former_keys(id, pin).then_some((id, pin))

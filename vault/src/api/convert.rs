@@ -40,11 +40,11 @@ pub(super) const HIDDEN: &str = "(hidden)";
 pub(super) struct Admitted {
     pub actor: Actor,
     pub audited: Arc<AuditContext>,
-    /// The account that pays for the call. Root has none.
+    /// The key that the call's CPU and memory usage is charged to. `None` for root.
     pub key: Option<LimitKey>,
 }
 
-/// Returns the account that pays for work which a call starts.
+/// Returns the key to charge for any background work that the call starts.
 pub(super) fn payer<T>(request: &Request<T>) -> Option<LimitKey> {
     request.extensions().get::<Admitted>().and_then(|admitted| admitted.key)
 }
@@ -53,13 +53,14 @@ pub(super) fn payer<T>(request: &Request<T>) -> Option<LimitKey> {
 #[derive(Clone, Copy)]
 pub(super) struct DryRun;
 
-/// A request extension with the denial that must be returned.
+/// A request extension with a permission error, which the handler must return after it has recorded
+/// the requested objects for the audit.
 #[derive(Clone)]
 pub(super) struct Denied(pub Status);
 
 /// The objects that a response refers to, for the audit.
 #[derive(Clone)]
-pub(super) struct Touched {
+pub(super) struct TouchedObjects {
     pub objects: Vec<ObjectId>,
     /// The name, if a single object was returned. Used to find the binding that allowed the call.
     pub name: Option<String>,
@@ -88,7 +89,8 @@ pub(super) fn request_context<T>(
     request_id: &[u8],
 ) -> Result<RequestContext, RequestError> {
     let admitted = request.extensions().get::<Admitted>();
-    // Without an actor a command would count as the cluster's own.
+    // The gate sets an actor on every call. A command without one is attributed to the cluster
+    // itself.
     let actor = admitted.map_or(Actor::CLUSTER, |admitted| admitted.actor.clone());
     Ok(RequestContext {
         request: self::request_id(request_id)?.map(|id| owned_by(&actor, id)),
@@ -100,14 +102,16 @@ pub(super) fn request_context<T>(
 /// Builds a response tagged with the objects that it refers to, for the audit.
 pub(super) fn touching<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
     let mut response = Response::new(answer);
-    response.extensions_mut().insert(Touched { objects, name: None });
+    response.extensions_mut().insert(TouchedObjects { objects, name: None });
     response
 }
 
 /// Builds a response tagged with the single object that it returns, for the audit.
 pub(super) fn showing<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
     let mut response = Response::new(answer);
-    response.extensions_mut().insert(Touched { objects: vec![id], name: Some(name.to_owned()) });
+    response
+        .extensions_mut()
+        .insert(TouchedObjects { objects: vec![id], name: Some(name.to_owned()) });
     response
 }
 
@@ -236,7 +240,8 @@ pub(super) fn value_with_versions(
     class: Class,
     object: &Versioned,
 ) -> v1::Value {
-    // Even the length of a password leaks information.
+    // Only show sizes to callers who may read the value, because even the length of a password
+    // leaks information.
     let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let labels = |number| {
@@ -301,7 +306,8 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         state: task.status.state.number(),
         desired_state: desired.number(),
         status_at: nanos(task.status.at),
-        // The error may quote the command or a health check's output.
+        // Hide the error from callers who may not read the service, because it may quote the
+        // command or a health check's output.
         error: if is_read || task.status.error.is_empty() {
             task.status.error.clone()
         } else {
@@ -327,7 +333,8 @@ fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
     text
 }
 
-/// Describes a node. Its role is the desired one, and its manager status is Raft's.
+/// Converts a node to its API message. The role is the node's desired role, while the manager
+/// status reflects its actual state in Raft.
 pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
     let member = node.raft_id.and_then(|raft_id| standing.of_raft_id(raft_id));
     let role = match node.desired_role() {
@@ -343,7 +350,7 @@ pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
         leader: node.raft_id == standing.leader,
         reachability: match node.status {
             NodeStatus::Down => v1::Reachability::Unreachable,
-            NodeStatus::Ready if member.is_some_and(|one| one.is_voter && !one.is_coming) => {
+            NodeStatus::Ready if member.is_some_and(|one| one.is_voter && !one.is_gaining_vote) => {
                 v1::Reachability::Reachable
             }
             NodeStatus::Ready | NodeStatus::Unknown => v1::Reachability::Unknown,

@@ -1,4 +1,5 @@
-//! The daemon's errors as gRPC statuses. Those of a manager are in `coffer_manager::status`.
+//! Converts the daemon's errors to gRPC statuses. A manager's errors are converted in
+//! `coffer_manager::status`.
 
 use coffer_core::state::command::Refusal;
 use coffer_manager::recovery::backup::{OpenError, SaveError};
@@ -13,10 +14,10 @@ use super::request_error::RequestError;
 use crate::node::join::JoinError;
 use crate::node::{CallError, ForceError, InitError, LeaveError, UnlockError};
 
-/// Returns the error for an unknown call. Either side may be the older version.
+/// Returns the error for an unknown call. Either the client or the daemon may be out of date.
 pub(super) fn no_such_call() -> Status {
     Status::unimplemented(
-        "this cofferd has no such call because its version differs from the client's: use the coffer that came with it",
+        "this cofferd does not support this call: use a coffer client of the same version",
     )
 }
 

@@ -93,7 +93,7 @@ impl Handshaker {
                 None
             }
             Err(error) => {
-                tracing::info!(%from, %error, "a node was refused");
+                tracing::info!(%from, %error, "rejected a connection from a node");
                 None
             }
         }

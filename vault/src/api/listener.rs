@@ -27,8 +27,8 @@ use tonic::transport::server::Connected;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
-/// The limit on concurrent connections, far above normal use on one host. Beyond it, the user with
-/// the most connections loses the oldest.
+/// The limit on concurrent connections, far above normal use on one host. When it is reached, the
+/// oldest connection of the user with the most connections is closed.
 const CONNECTIONS: Share = Share { total: 1_024, each: 768 };
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
@@ -47,10 +47,10 @@ const GREETING_BYTES: usize = 24 + 9;
 const PREFACE: &[u8] = b"PRI";
 /// The maximum size of an HTTP/1 client's greeting, which is the headers of its first request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// A connection that has not sent its greeting within this time is closed to free its slot.
+/// How long a connection may take to send its greeting before it is closed to free its slot.
 const GREETING_DEADLINE: Duration = Duration::from_secs(5);
 /// The capacity of the queue to a gRPC server, which normally takes connections immediately.
-const SORTED_MAX: usize = 16;
+const SERVER_QUEUE_MAX: usize = 16;
 /// How often to check whether an HTTP/1 client has disconnected. Its slot stays occupied until
 /// then.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -65,7 +65,7 @@ pub(super) struct Peer {
     pub pid: Option<i32>,
     /// The key that the peer's usage is charged to.
     pub counted_as: LimitKey,
-    /// Set for a remote peer.
+    /// The credential of a remote peer. `None` for a local peer.
     pub proof: Option<Proof>,
     pub address: Option<IpAddr>,
     pub login_user: Option<Arc<str>>,
@@ -76,7 +76,7 @@ pub(super) struct Peer {
 pub(super) enum Proof {
     /// A certificate issued by `--tls-ca`.
     Certificate(Arc<Holder>),
-    /// A key, which may be a session.
+    /// A client key, which may belong to a login session.
     Key(KeyDigest),
 }
 
@@ -84,10 +84,11 @@ pub(super) enum Proof {
 #[derive(Clone)]
 pub(super) struct Servers {
     pub is_owner: Arc<dyn Fn(&Peer) -> bool + Send + Sync>,
-    /// gRPC for the daemon's own user.
+    /// The queue to the gRPC server for the daemon's own user.
     pub owner: mpsc::Sender<io::Result<Connection>>,
     pub grpc: mpsc::Sender<io::Result<Connection>>,
-    /// gRPC for unauthenticated callers, who are allowed very few concurrent calls.
+    /// The queue to the gRPC server for unauthenticated callers, who are allowed very few
+    /// concurrent calls.
     pub logins: mpsc::Sender<io::Result<Connection>>,
     pub docker: Arc<dyn Fn(Connection) + Send + Sync>,
     /// The runtime that serves everyone but the daemon's own user.
@@ -99,7 +100,7 @@ pub(super) type Incoming = ReceiverStream<io::Result<Connection>>;
 
 /// Creates the channel that feeds connections to a gRPC server.
 pub(super) fn incoming() -> (mpsc::Sender<io::Result<Connection>>, Incoming) {
-    let (sorted, connections) = mpsc::channel(SORTED_MAX);
+    let (sorted, connections) = mpsc::channel(SERVER_QUEUE_MAX);
     (sorted, ReceiverStream::new(connections))
 }
 
@@ -111,10 +112,10 @@ pub(super) struct Connection {
     cut: Option<oneshot::Receiver<Infallible>>,
     /// The bytes read to detect the protocol, which are replayed to the server.
     peeked: VecDeque<u8>,
-    /// `None` if another task is watching the slot.
+    /// The connection's slot, or `None` if another task is watching it for eviction.
     slot: Option<ConnectionSlot>,
-    /// Released when the stream closes. `None` for remote connections, which are counted
-    /// separately.
+    /// The permit that counts this connection as open. `None` for remote connections, which are
+    /// counted separately.
     _open: Option<OwnedSemaphorePermit>,
 }
 
@@ -197,7 +198,8 @@ async fn route(mut connection: Connection, servers: Servers) {
 const REMOTE_UID: u32 = u32::MAX - 1;
 
 impl Connection {
-    /// Wraps the local end of a relayed TLS connection. The relaying task watches its slot.
+    /// Wraps the local end of a relayed TLS connection. It has no slot, because the relaying task
+    /// holds the slot and watches for eviction.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
         let (proof, address) = (Some(remote.proof), Some(remote.address));
         let peer =
@@ -257,7 +259,8 @@ async fn request(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io
     while kept.len() < REQUEST_BYTES_MAX {
         let ends = kept.iter().rev().take(part.len() + 3);
         let peeked: Vec<u8> = ends.copied().collect();
-        // Part of the body may follow the headers.
+        // Search all of the last read, in reverse, for the blank line that ends the headers. Part
+        // of the body may follow it.
         if peeked.windows(4).any(|end| end == b"\n\r\n\r") {
             return Ok(());
         }
@@ -351,7 +354,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // Check on writes too, because the server stops reading from a peer that never reads.
+        // Check the slot on writes too. If the peer never reads, the server blocks on a write and
+        // stops calling `poll_read`.
         self.poll_slot(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

@@ -43,7 +43,8 @@ const HANDSHAKE_TASKS_MAX: usize =
     2 * (MANAGER_HANDSHAKES_MAX + NODE_HANDSHAKES_MAX + STRANGER_HANDSHAKES_MAX);
 /// The maximum size of a certificate request from any caller.
 const CERT_REQUEST_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
-/// The maximum size of a worker's page of open records, each of which is under 1,000 bytes.
+/// The maximum size of a page of secret access records from a worker. Each record is under 1,000
+/// bytes.
 const AUDIT_PAGE_BYTES_MAX: usize = 256 << 10;
 /// The delay after a failed accept, which allows time for resources such as descriptors to be
 /// freed.
@@ -104,9 +105,9 @@ async fn serve(
     let (open, arrivals) = (OpenConnections::default(), NodePortSlots::default());
     let turns = Arc::clone(&daemon.turns);
     let (rejections, daemon_of) = (RejectionLog::default(), Arc::downgrade(&daemon));
-    let greeter = Handshaker { tls, daemon: daemon_of, open, arrivals, turns, rejections };
-    let greeter = Arc::new(greeter);
-    let keeping = Arc::clone(&greeter);
+    let handshaker = Handshaker { tls, daemon: daemon_of, open, arrivals, turns, rejections };
+    let handshaker = Arc::new(handshaker);
+    let keeping = Arc::clone(&handshaker);
     let manager = daemon.manager().ok();
     // All servers stop together, including when this task is dropped.
     let (stopping, stopped) = watch::channel(());
@@ -130,7 +131,7 @@ async fn serve(
     // Use a single task, so that dropping it frees the port immediately for a rejoin.
     tokio::select! {
         served = serving => served,
-        () = accept(port.listener, greeter, connections) => Ok(()),
+        () = accept(port.listener, handshaker, connections) => Ok(()),
         () = monitor_connections(&keeping, manager) => Ok(()),
     }
 }
@@ -158,28 +159,29 @@ impl Connections {
     }
 }
 
-async fn monitor_connections(greeter: &Handshaker, manager: Option<Arc<Manager>>) {
+async fn monitor_connections(handshaker: &Handshaker, manager: Option<Arc<Manager>>) {
     if let Some(manager) = manager {
-        greeter.open.monitor(manager, &greeter.arrivals).await;
+        handshaker.open.monitor(manager, &handshaker.arrivals).await;
     }
-    // Without consensus there is nothing to monitor. Other code closes the port.
+    // There is nothing to monitor once consensus has stopped. Never return, because the daemon
+    // closes the port when it stops the manager.
     std::future::pending::<()>().await;
 }
 
 /// Accepts connections forever. Accept errors are not fatal, and handshakes run concurrently.
-async fn accept(listener: Port, greeter: Arc<Handshaker>, connections: Connections) {
+async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connections) {
     let tasks = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
     loop {
         let Ok(task) = Arc::clone(&tasks).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, from)) => {
-                let Some(daemon) = greeter.daemon.upgrade() else { return };
-                let origin = greeter.arrivals.origin(from.ip(), Route::Direct);
+                let Some(daemon) = handshaker.daemon.upgrade() else { return };
+                let origin = handshaker.arrivals.origin(from.ip(), Route::Direct);
                 let waiting =
-                    HandshakePermit { slot: greeter.arrivals.handshake_slot(origin), task };
-                let is_crowd = greeter.arrivals.is_busy();
-                let greeter = Arc::clone(&greeter);
-                let greeting = async move { greeter.handshake(stream, from, waiting).await };
+                    HandshakePermit { slot: handshaker.arrivals.handshake_slot(origin), task };
+                let is_crowd = handshaker.arrivals.is_busy();
+                let handshaker = Arc::clone(&handshaker);
+                let greeting = async move { handshaker.handshake(stream, from, waiting).await };
                 let taken = connections.clone().take(greeting, is_crowd);
                 drop(if is_crowd { daemon.node_runtime.spawn(taken) } else { tokio::spawn(taken) });
             }

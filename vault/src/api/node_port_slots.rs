@@ -20,7 +20,7 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 /// Up to this many connections are served on the main runtime, because switching threads would cost
 /// more than the load they add.
 const FEW_CONNECTIONS: usize = 256;
-/// The corresponding threshold for handshakes.
+/// Up to this many concurrent handshakes run on the main runtime.
 const FEW_HANDSHAKES: usize = 16;
 
 /// All handshake and connection slots on the node port.

@@ -114,7 +114,8 @@ impl Quotas {
     }
 }
 
-/// A request body. Memory for a message is reserved when its header arrives, because the decoder allocates all of it then.
+/// A request body that counts against a quota. Memory for a message is reserved when its header
+/// arrives, because that is when the decoder allocates the whole message.
 struct Metered {
     body: Body,
     longest: usize,
@@ -125,7 +126,8 @@ struct Metered {
     missing: usize,
     /// Whether a message is expected or partially received.
     is_awaited: bool,
-    /// The start of the call, while its first message's timeout is running from then.
+    /// The time at which the call started, if the first message's timeout is measured from then. It
+    /// is cleared once that message has arrived.
     begun: Option<Instant>,
     /// The deadline timer, created lazily because most messages arrive immediately.
     late: Option<Pin<Box<Sleep>>>,

@@ -6,11 +6,13 @@ use coffer_raft::Freshness;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Request, Status};
 
-/// The header whose value is `stale`, or a log index that the response must include.
+/// The name of the header. Its value is either `stale` or a log index that the response must
+/// reflect.
 const HEADER: &str = "coffer-read";
 const STALE: &str = "stale";
 
-/// Parses the header. A call that does not support it is rejected rather than ignoring it.
+/// Parses the `coffer-read` header. If the call does not support the header, it is rejected, so
+/// that the header is never silently ignored.
 pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status> {
     let Some(value) = headers.get(HEADER) else { return Ok(Freshness::Newest) };
     if !allows_stale(call) {
@@ -34,8 +36,8 @@ pub(super) fn of<T>(request: &Request<T>) -> Freshness {
     request.extensions().get().copied().unwrap_or_default()
 }
 
-/// Returns whether a call allows stale reads. These calls only show objects, or the unlock key,
-/// which is needed most when a majority is locked.
+/// Returns whether a call allows stale reads. Only list and inspect calls do, plus the call that
+/// returns the unlock key. Operators need that key most when a majority of managers are locked.
 fn allows_stale(call: Call) -> bool {
     matches!(
         call,

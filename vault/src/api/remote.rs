@@ -38,10 +38,11 @@ use visitor::RemoteCaller;
 
 pub(crate) use files::TlsFiles;
 
-/// The limit on concurrent remote connections, which is separate from the local limit. Beyond it,
-/// the client with the most connections loses the oldest.
+/// The limit on concurrent remote connections, which is separate from the local limit. When it is
+/// reached, the oldest connection of the client with the most connections is closed.
 const CONNECTIONS: Share = Share { total: 256, each: 128 };
-/// The corresponding limit, by address, for connections that have yet to authenticate or log in.
+/// The limit on connections that have not authenticated or logged in yet. They are counted by
+/// source address.
 const HANDSHAKES: Share = Share { total: 256, each: 256 };
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
@@ -58,7 +59,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// An error from setting up the remote API.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemoteError {
-    #[error("cannot listen at {addr}: choose another --api-addr")]
+    #[error("cannot listen on {addr}: choose another --api-addr")]
     Listen {
         addr: SocketAddr,
         #[source]
@@ -113,7 +114,7 @@ impl Remote {
 
     pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> RemoteServerGuard {
         tracing::info!(at = %self.port.addr, "serving Docker's API over TLS");
-        daemon.meters().clients.serves_at(self.port.clone());
+        daemon.meters().clients.set_api_port(self.port.clone());
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let server = RemoteServer {
             daemon: Arc::clone(daemon),
@@ -176,14 +177,14 @@ impl RemoteServer {
     fn apply_files(&self, found: LoadedFiles, files: &Files) {
         let (clients, pair) = (&self.daemon.meters().clients, files.pair());
         if let Some(own) = files.own() {
-            clients.serves_with(own.key);
+            clients.record_own_key(own.key);
         }
         clients.set_custom_issuer(pair.cert.last().map(|last| certificate_pem(last)));
         self.certificates.set_custom(pair);
         let is_closed = found.present.is_none();
         self.present.send_replace(found.present);
         let trouble = found.trouble.map(|trouble| chain(&trouble));
-        if clients.set_trouble(trouble.clone()) {
+        if clients.set_tls_problem(trouble.clone()) {
             match trouble {
                 Some(error) if is_closed => {
                     tracing::error!(error, "Docker's API is rejecting all --tls-ca clients");
@@ -266,7 +267,7 @@ async fn relay(
     // started.
     let (_carried, cut) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
-    let speaking = async move {
+    let routing = async move {
         let remote = RemotePeer { proof, address: from.ip().to_canonical(), cut };
         let mut connection = Connection::of_remote(theirs, key, remote);
         match (connection.greeting().await, unknown) {
@@ -291,7 +292,7 @@ async fn relay(
         }
         drop((from_us, to_us));
     };
-    tokio::join!(carrying, speaking);
+    tokio::join!(carrying, routing);
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! The node port's server for callers that are unauthenticated or have only proved a key. It offers
-//! four calls and uses little memory. `node_connection` has the byte and time limits for these
-//! connections.
+//! The node port's server for callers that have no valid certificate or recognized key. It offers
+//! four calls and uses little memory. The byte and time limits for these connections are in
+//! `node_connection`.
 
 use std::io;
 use std::sync::Arc;

@@ -20,8 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Reader {
-    /// Streams the result of `look` on the latest state, immediately and whenever it changes. The
-    /// stream ends on the first error, or when the caller may no longer see `kind`.
+    /// Calls `look` on the latest state, and streams its result immediately and whenever the result
+    /// changes. The stream ends on the first error, or when the caller may no longer see `kind`.
     pub(super) fn watch<T: Clone + PartialEq + Send + Sync + 'static>(
         self,
         kind: Kind,

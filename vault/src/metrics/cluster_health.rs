@@ -136,8 +136,8 @@ impl ClusterHealth {
     }
 }
 
-/// Decides whether there is a leader with a majority. A leader without one still sends heartbeats,
-/// so after a failed read a follower trusts only the leader's own `report`.
+/// Returns whether there is a leader with a majority. A leader that has lost its majority still
+/// sends heartbeats, so after a failed read, a follower trusts only the leader's own `report`.
 fn has_leader(standing: &RaftStatus, report: Option<&Report>, has_read: Option<bool>) -> bool {
     let Some(leader) = standing.leader_member() else {
         return standing.leader.is_some() && has_read != Some(false);
@@ -201,7 +201,7 @@ fn managers(
                 hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
                 // The cluster cannot rely on a new voter until the existing voters have committed
                 // the change.
-                is_voter: member.is_voter && !member.is_coming,
+                is_voter: member.is_voter && !member.is_gaining_vote,
                 matched: member.matched,
                 silent_ms: member.silent_millis,
                 has_missed_call: answers.get(&member.node_id) == Some(&PeerReport::Silence),

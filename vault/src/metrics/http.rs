@@ -95,8 +95,8 @@ where
                 asking.push_back(waits);
                 serving.spawn(async move {
                     // Drop clients that are too slow to send the request or read the response.
-                    let conversing = serve_connection(stream, answer.as_ref(), &answers, given_up);
-                    timeout(REQUEST_TIMEOUT, conversing).await.ok();
+                    let exchange = serve_connection(stream, answer.as_ref(), &answers, given_up);
+                    timeout(REQUEST_TIMEOUT, exchange).await.ok();
                     drop(permit);
                 });
             }
@@ -117,7 +117,7 @@ async fn serve_connection<F, A>(
     F: Fn(String) -> A,
     A: Future<Output = TextResponse>,
 {
-    // Held until the whole response has been written.
+    // Holds one of the `RESPONSES_MAX` permits until the whole response has been written.
     let place = OnceLock::new();
     let serve = async |request: Request<Incoming>| {
         place.set(answers.acquire().await).ok();
@@ -128,7 +128,7 @@ async fn serve_connection<F, A>(
         refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         Ok(refused)
     };
-    let conversing = http1::Builder::new()
+    let exchange = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service_fn(serve));
@@ -140,7 +140,7 @@ async fn serve_connection<F, A>(
     };
     tokio::select! {
         // A scraper that disconnects early is not worth logging.
-        _ = conversing => {}
+        _ = exchange => {}
         () = given_up => {}
     }
 }

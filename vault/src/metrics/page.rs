@@ -14,7 +14,6 @@ use super::cluster_health::{ClusterHealth, ManagerHealth};
 use super::text::{Family, Labels, MetricsWriter, number};
 use crate::node::{CallError, Daemon};
 
-/// Builds a metric family.
 const fn of(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
@@ -33,7 +32,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
     process(&mut text);
     call_counters(&mut text, &daemon);
     let manager = daemon.manager();
-    // Do not keep the daemon alive while waiting.
+    // Drop the reference before waiting, so that this request does not delay the daemon's shutdown.
     drop(daemon);
     let is_locked = matches!(manager, Err(CallError::Locked));
     text.gauge(
@@ -45,13 +44,13 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         bool_value(manager.is_ok()),
     );
     if let Ok(manager) = manager {
-        let picture = ClusterHealth::collect(&manager).await;
-        consensus(&mut text, &picture);
-        members(&mut text, &picture.managers);
-        disk(&mut text, &manager, &picture);
-        state_gauges(&mut text, &picture);
-        audit(&mut text, &picture);
-        warning_gauges(&mut text, &picture);
+        let health = ClusterHealth::collect(&manager).await;
+        consensus(&mut text, &health);
+        members(&mut text, &health.managers);
+        disk(&mut text, &manager, &health);
+        state_gauges(&mut text, &health);
+        audit(&mut text, &health);
+        warning_gauges(&mut text, &health);
         controllers(&mut text, &manager);
     }
     text.finish()
@@ -119,8 +118,8 @@ fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
     text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC status code."), &samples);
 }
 
-fn consensus(text: &mut MetricsWriter, picture: &ClusterHealth) {
-    let ClusterHealth { standing, facts, view, .. } = picture;
+fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let ClusterHealth { standing, facts, view, .. } = health;
     let applied = view.applied_index();
     for (name, help, value) in [
         ("coffer_raft_term", "The current Raft term.", number(standing.term)),
@@ -236,8 +235,8 @@ fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     });
 }
 
-fn disk(text: &mut MetricsWriter, manager: &Manager, picture: &ClusterHealth) {
-    let facts = &picture.facts;
+fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
+    let facts = &health.facts;
     text.gauge(
         of("coffer_disk_free_bytes", "Free space on the disk that holds the state directory."),
         number(facts.disk_free),
@@ -256,8 +255,8 @@ fn disk(text: &mut MetricsWriter, manager: &Manager, picture: &ClusterHealth) {
     text.histogram(of("coffer_flush_seconds", "Time taken to flush a batch to disk."), &samples);
 }
 
-fn audit(text: &mut MetricsWriter, picture: &ClusterHealth) {
-    let facts = &picture.facts;
+fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let facts = &health.facts;
     let recent = facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs));
     text.gauge(
         of(
@@ -285,8 +284,8 @@ fn audit(text: &mut MetricsWriter, picture: &ClusterHealth) {
     );
 }
 
-fn state_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
-    let (state, facts) = (&picture.view.state, &picture.facts);
+fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let (state, facts) = (&health.view.state, &health.facts);
     text.gauge(
         of("coffer_values_memory_bytes", "Memory used by secrets, configs and services."),
         number(facts.memory_used),
@@ -353,8 +352,8 @@ fn state_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
     );
 }
 
-fn warning_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
-    let warnings = warnings(&picture.facts);
+fn warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let warnings = warnings(&health.facts);
     let urgent = warnings.iter().filter(|one| one.is_urgent).count();
     text.gauges(
         of("coffer_warnings", "Warnings that coffer status shows."),

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use coffer_os::counters::{FLUSH_MICROS, Histogram};
 
-/// Microseconds per second.
+/// The number of microseconds in a second.
 const MICROS: f64 = 1e6;
 
 /// A metrics page under construction.

@@ -1,5 +1,5 @@
 //! Forces a new cluster from this manager's state. The other managers are probed first, because if
-//! they have continued without this one, there would be two clusters with the same ID.
+//! they are still running the cluster, forcing would create a second cluster with the same ID.
 
 use std::time::Duration;
 
@@ -114,14 +114,16 @@ impl Daemon {
     /// Returns the manager whose state would be recovered.
     fn manager_to_recover(&self) -> Result<std::sync::Arc<Manager>, ForceError> {
         self.manager().map_err(|error| match error {
-            // Unlocking does not need the other managers, so it can be done first.
+            // Ask the operator to unlock this manager first, which works without the other
+            // managers.
             CallError::Locked => ForceError::Locked,
             _ => ForceError::NotInACluster,
         })
     }
 }
 
-/// Probes the peers, and returns their replies if none shows that the cluster continues.
+/// Probes the other managers and returns their replies. Fails if any reply shows that the cluster
+/// is still running.
 async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> {
     let deadline = Instant::now() + STALE_LEADER_MAX;
     loop {

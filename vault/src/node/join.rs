@@ -1,5 +1,5 @@
 //! Joins a cluster. The node verifies the root CA against the token's digest and obtains a
-//! certificate. A manager also receives the data keys and a Raft seat.
+//! certificate. A manager is also admitted to Raft and receives the data keys.
 //!
 //! All files are written to a draft directory first, as when a cluster is created.
 
@@ -44,7 +44,7 @@ use zeroize::Zeroizing;
 /// The placeholder Raft ID for workers. Managers' IDs start at 1.
 const NO_RAFT_ID: u64 = 0;
 /// The number of join attempts when the connection fails, and the delay between them.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long to keep retrying a first connection that times out.
 const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
@@ -88,7 +88,8 @@ pub enum JoinError {
     Refused(String),
     #[error("the connection to the manager was lost: {0}. Try joining again")]
     Broken(String),
-    /// According to one of the two clocks, certificates would be not yet valid or about to expire.
+    /// This node's clock differs so much from the manager's that new certificates would appear to
+    /// be not yet valid or about to expire.
     #[error("this node's clock is {secs} s {} the manager's: correct whichever clock is wrong", if *.is_ahead { "ahead of" } else { "behind" })]
     Clock { secs: u64, is_ahead: bool },
     #[error("the issued certificate is not valid for this node: {0}")]
@@ -137,8 +138,8 @@ impl From<PemError> for JoinError {
     }
 }
 
-/// Joins in the token's role. A manager starts replicating when the leader reaches it, and becomes
-/// a voter once it has caught up.
+/// Joins a cluster in the role that the token grants. A manager starts replicating when the leader
+/// reaches it, and becomes a voter once it has caught up.
 pub async fn join(
     state_dir: &Path,
     joining: JoinOptions,
@@ -242,7 +243,8 @@ pub(crate) fn demoted(
 /// Returns the other managers with their node keys, and the addresses at which they are dialed.
 fn other_managers(manager: &Manager) -> Vec<ListedManager> {
     let (state, own) = (manager.consensus().view().state, manager.node_id());
-    // Until its own record has arrived, the records are older than the list that it joined with.
+    // Until this manager's own record has been replicated here, its state is older than the list of
+    // managers that it received when it joined.
     let mut managers = if state.index() >= manager.membership().raft_id {
         state.managers().filter_map(|node| ListedManager::of(node)).collect()
     } else {
@@ -265,7 +267,7 @@ pub(crate) fn commit_draft(state_dir: &Path) -> io::Result<()> {
     coffer_manager::remove_draft(state_dir)
 }
 
-/// Requests a Raft seat and the data keys, and writes the manager's files.
+/// Requests admission to Raft and the data keys, and writes the manager's files.
 async fn enroll_manager(
     folder: Arc<dyn Folder>,
     node: NodeId,
@@ -303,8 +305,9 @@ async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError
     Ok(client::peers::list(channel).await?.1)
 }
 
-/// Makes first contact and obtains a certificate. A busy manager may drop a node that has no
-/// certificate yet, so this retries. A retry with the same key gets the same certificate.
+/// Connects to a manager and obtains a certificate. This retries, because a busy manager may
+/// disconnect a node that has no certificate yet. A retry with the same key gets the same
+/// certificate.
 async fn obtain_certificate(
     joining: &JoinOptions,
     digest: RootDigest,
@@ -315,7 +318,7 @@ async fn obtain_certificate(
         let issued = certificate(contact.channel.clone(), joining, &roots, own).await?;
         Ok(((contact, roots), issued))
     };
-    let (mut tries, start) = (Tries(1), Instant::now());
+    let (mut tries, start) = (Attempts(1), Instant::now());
     loop {
         match attempt().await {
             Err(error @ JoinError::Broken(_)) => tries.again(error).await?,
@@ -331,16 +334,16 @@ async fn obtain_certificate(
 }
 
 /// The number of attempts made for one request.
-struct Tries(usize);
+struct Attempts(usize);
 
-impl Tries {
+impl Attempts {
     /// Waits before the next attempt, or returns the error if there are none left.
     async fn again(&mut self, error: JoinError) -> Result<(), JoinError> {
-        if self.0 == TRIES {
+        if self.0 == ATTEMPTS_MAX {
             return Err(error);
         }
         self.0 += 1;
-        tracing::info!(%error, "joining: retrying");
+        tracing::info!(%error, "cannot join the cluster yet; retrying");
         sleep(RETRY_DELAY).await;
         Ok(())
     }
@@ -362,7 +365,7 @@ impl Contact {
         cluster: ClusterId,
     ) -> Result<Channel, JoinError> {
         let tls = Tls::new(own)?;
-        let mut tries = Tries(1);
+        let mut tries = Attempts(1);
         loop {
             // The manager may rotate its key at any time, even between this query and the
             // connection.
@@ -412,7 +415,8 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     Ok((Contact { channel, node: claim.node, key: claim.key }, shown.roots))
 }
 
-/// Requests a certificate for this node's key, and returns it with the identity in it.
+/// Requests a certificate for this node's key. Returns the certificate and the identity that it
+/// contains.
 async fn certificate(
     channel: Channel,
     joining: &JoinOptions,

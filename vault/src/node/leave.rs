@@ -81,7 +81,7 @@ impl Daemon {
         let is_removed = Box::pin(step_down(&manager)).await?;
         if !is_removed {
             tracing::warn!(
-                "the other managers could not remove this one: run coffer node demote there, then coffer node rm"
+                "the other managers could not remove this node: on one of them, run coffer node demote, then coffer node rm"
             );
         }
         drop(manager);
@@ -140,7 +140,8 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let is_requested = tokio::select! {
         biased;
         () = until_alone(manager) => {
-            // A manager that leaves at the same time can learn of its removal only from this one.
+            // Keep running for a while, because a manager that is leaving at the same time can only
+            // learn of its removal from this one.
             timeout(LINGER, until_silent(manager, peers)).await.ok();
             return Ok(true);
         }
@@ -177,7 +178,8 @@ async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
 async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     let (id, role) = (manager.node_id(), Some(Role::Worker));
     while matches!(manager.require_quorum_without(id).await, Err(Refusal::QuorumLoss)) {
-        // Without a majority there is nothing left to protect, and the caller stops waiting.
+        // Refuse only if the cluster still has a majority to lose. Otherwise, keep trying until the
+        // caller's timeout expires.
         if manager.can_read().await {
             return Err(LeaveError::QuorumLoss);
         }
@@ -187,15 +189,15 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
         tracing::debug!(%error, "cannot request this manager's demotion yet");
         sleep(CHECK_EVERY).await;
     }
-    // If the demotion completes first, the node is marked down later, when it misses its
-    // heartbeats.
+    // Mark this node as down. If the demotion completes first and this fails, the node is marked
+    // down later, when it misses its heartbeats.
     let down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
     timeout(PEER_REPORT_TIMEOUT, down).await.ok();
     Ok(())
 }
 
-/// Returns once a peer reports that the cluster continues without this manager. The membership
-/// that removes a manager is not replicated to it, so it has to ask.
+/// Waits until a peer reports that this manager is no longer in the cluster. It has to ask its
+/// peers, because a manager does not receive the membership change that removes it.
 async fn excluded(manager: &Manager) {
     let is_out = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
     while !manager.credible(manager.probe_peers().await).iter().any(is_out) {

@@ -20,7 +20,7 @@ pub struct NodeChange {
 }
 
 /// The number of attempts when the update conflicts with another change to the same node.
-const TRIES: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
 
 impl Daemon {
     /// Updates a node. For a role change, waits until Raft's membership reflects it.
@@ -30,7 +30,7 @@ impl Daemon {
         reference: &str,
         change: NodeChange,
     ) -> Result<Changed, CallError> {
-        for tries_left in (0..TRIES).rev() {
+        for tries_left in (0..ATTEMPTS_MAX).rev() {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
             let update = Action::Node(NodeAction::Update(update(node, &change)?));
@@ -66,7 +66,7 @@ impl Daemon {
     }
 
     /// Demotes unreachable voters, and returns their names. Peer keys cannot be rotated while a
-    /// voter is down, so such voters would keep stolen copies of the other managers' keys valid.
+    /// voter is down, so stolen copies of the managers' keys would otherwise stay valid.
     pub(crate) async fn demote_silent_voters(
         &self,
         context: &RequestContext,

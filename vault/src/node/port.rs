@@ -50,7 +50,7 @@ impl NodePort {
             Ok(listener) => Ok(Self { listener }),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 let holder = simulation::blocking(move || port_holder(addr)).await?;
-                Err(io::Error::new(error.kind(), taken_text(addr, holder)))
+                Err(io::Error::new(error.kind(), port_in_use_message(addr, holder)))
             }
             Err(error) => Err(error),
         }
@@ -79,7 +79,9 @@ impl Daemon {
         let mut port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
         let is_taken = port.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
         if is_taken && chosen.is_none() && self.may_use_second_port(addresses.advertise) {
-            tracing::info!("port {SWARM_PORT} is taken, so this node listens at {SECOND_LISTEN}");
+            tracing::info!(
+                "port {SWARM_PORT} is already in use, so this node uses {SECOND_LISTEN}"
+            );
             (chosen, port) = (Some(SECOND_LISTEN), NodePort::bind(SECOND_LISTEN).await);
         }
         let (port, addr) = self.advertised(port, addresses.advertise)?;
@@ -91,7 +93,8 @@ impl Daemon {
         Ok((port, addr))
     }
 
-    /// Returns whether the flags allow this node to use the fallback port.
+    /// Returns whether the configured listen and advertise addresses allow this node to use the
+    /// fallback port.
     fn may_use_second_port(&self, advertise: &str) -> bool {
         let asked = advertise.parse::<SocketAddr>().ok().or(self.config.advertise);
         self.config.listen == DEFAULT_LISTEN
@@ -159,7 +162,7 @@ impl Daemon {
     }
 }
 
-fn taken_text(addr: SocketAddr, holder: Option<(u32, String)>) -> String {
+fn port_in_use_message(addr: SocketAddr, holder: Option<(u32, String)>) -> String {
     let by = match holder {
         Some((pid, name)) => format!(" by {name} (process {pid})"),
         None if addr.port() == SWARM_PORT => {
@@ -168,7 +171,7 @@ fn taken_text(addr: SocketAddr, holder: Option<(u32, String)>) -> String {
         None => String::new(),
     };
     format!(
-        "{addr} is taken{by}: start cofferd with another port, as in --listen-addr 0.0.0.0:2378"
+        "{addr} is already in use{by}: start cofferd with another port, such as --listen-addr 0.0.0.0:2378"
     )
 }
 
@@ -180,11 +183,11 @@ mod tests {
     fn port_in_use_error_names_holder_and_alternative() {
         let dockerd = Some((812, "dockerd".to_owned()));
         for (addr, holder, expected) in [
-            ("0.0.0.0:2377", dockerd, "0.0.0.0:2377 is taken by dockerd (process 812): "),
-            ("0.0.0.0:2377", None, "0.0.0.0:2377 is taken, perhaps by Docker Swarm, "),
-            ("0.0.0.0:7777", None, "0.0.0.0:7777 is taken: "),
+            ("0.0.0.0:2377", dockerd, "0.0.0.0:2377 is already in use by dockerd (process 812): "),
+            ("0.0.0.0:2377", None, "0.0.0.0:2377 is already in use, perhaps by Docker Swarm, "),
+            ("0.0.0.0:7777", None, "0.0.0.0:7777 is already in use: "),
         ] {
-            let text = taken_text(addr.parse().unwrap(), holder);
+            let text = port_in_use_message(addr.parse().unwrap(), holder);
             assert!(text.starts_with(expected) && text.contains("--listen-addr"), "{text}");
         }
     }

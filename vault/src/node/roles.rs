@@ -1,6 +1,6 @@
 //! Waits until a promotion or demotion has taken effect in Raft.
 //!
-//! The leader carries the change out whether or not a caller waits for it.
+//! The leader completes the role change whether or not a caller waits for it.
 
 use std::time::Duration;
 
@@ -55,7 +55,8 @@ impl Daemon {
             return Ok(());
         }
         let deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
-        // The manager is not held across the pause, because it may be the one that is demoted.
+        // Do not hold a reference to the manager while sleeping, because this may be the manager
+        // that is being demoted.
         while !self.has_role(&change)? {
             if Instant::now() >= deadline {
                 return Err(self.unfinished(change).await.into());
@@ -63,8 +64,9 @@ impl Daemon {
             sleep(CHECK_EVERY).await;
         }
         if change.role == Role::Worker {
-            // The documented next step is a root rotation, which would lock the node out if it
-            // still had a manager certificate.
+            // Wait for the node's worker certificate. The documentation recommends a root rotation
+            // after a demotion, which would lock the node out if it still had a manager
+            // certificate.
             let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
             while self.awaits_worker_certificate(change.id) && Instant::now() < deadline {
                 sleep(CHECK_EVERY).await;

@@ -1,4 +1,4 @@
-//! Starts and stops this node's agent, and hands it from one role to the next.
+//! Starts and stops this node's agent, and keeps it running across role changes.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use coffer_runner::Engine;
 
 use super::Daemon;
 
-/// The handling of this node's tasks when it gives up a role.
+/// The choice of whether this node's tasks stop when it gives up a role.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tasks {
     Stop,
@@ -21,8 +21,9 @@ impl Daemon {
     fn setup(&self) -> AgentSetup {
         let mut hide = vec![];
         if self.config.is_rootless {
-            // In rootless mode, tasks run as the daemon's user, so they could otherwise read both
-            // directories and raise their own limits.
+            // Hide the cgroup mounts and the daemon's directories. In rootless mode, tasks run as
+            // the daemon's user, so they could otherwise raise their own limits and read the
+            // daemon's files.
             hide.extend(self.config.confiner.mounts());
             hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
@@ -58,7 +59,8 @@ impl Daemon {
         }
     }
 
-    /// Makes the agent release the manager or worker that it follows.
+    /// Makes the agent drop its reference to the current manager or worker. Also stops the agent if
+    /// `tasks` is `Tasks::Stop`.
     pub(super) async fn release_agent(&self, tasks: Tasks) {
         let stopping = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
         if let Some(agent) = stopping {

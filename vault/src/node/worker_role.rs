@@ -56,7 +56,7 @@ impl Daemon {
         let Some(working) = self.working.lock().await.take() else { return };
         self.release_agent(Tasks::Stop).await;
         working.words.send_replace(word);
-        // A panic in that task has already been reported.
+        // If the task panicked, the panic has already been reported.
         working.task.await.ok();
         *self.worker.write() = None;
     }
@@ -66,7 +66,8 @@ impl Daemon {
         // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
         // this task.
         let Ok(_alone) = self.founding.try_lock() else { return Err(InitError::Exists) };
-        // The flag is newer than the address that the node joined with.
+        // `--advertise-addr` takes precedence over the address that the node joined with, which may
+        // be out of date.
         let joined_at =
             if self.config.advertise.is_some() { String::new() } else { worker.known().own };
         let (port, addr) = self.node_port(&joined_at).await?;
@@ -116,8 +117,8 @@ impl Daemon {
     }
 }
 
-/// Watches the other managers until this one stops or is demoted. The future is boxed because it is
-/// recursive: a worker can become a manager again.
+/// Watches for this manager's removal from Raft, and then turns the node into a worker. The future
+/// is boxed because it is recursive: a worker can become a manager again.
 pub(super) fn run_manager(
     daemon: Weak<Daemon>,
     manager: Arc<Manager>,
@@ -129,7 +130,8 @@ async fn watch_for_demotion(daemon: Weak<Daemon>, manager: Arc<Manager>) {
     if !peer_watch::until_removed(&manager).await {
         return;
     }
-    // The manager's files are closed only when nothing holds it.
+    // Keep only a weak reference, because the manager's files stay open until its last reference is
+    // dropped.
     let demoted = Arc::downgrade(&manager);
     drop(manager);
     while let Some(daemon) = daemon.upgrade()

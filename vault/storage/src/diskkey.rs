@@ -75,7 +75,7 @@ pub struct DiskKeyChange {
     lock: Option<Lock>,
 }
 
-/// A function that generates a new key's random bytes, or `None` to add no key.
+/// A function that fills a new key with random bytes, or `None` if no key should be added.
 pub type Fill<'a> = Option<&'a dyn Fn(&mut [u8])>;
 
 /// A source of random nonces.
@@ -171,8 +171,8 @@ impl DiskKey {
         self.file(None, self.first_kept(), self.lock.lock().as_ref(), nonces)
     }
 
-    /// Prepares to change or remove the unlock key. Also adds a disk key if `fill_next` is set and
-    /// there is room.
+    /// Prepares a change that sets, replaces or removes the unlock key. The change also adds a disk
+    /// key if `fill_next` is set and the file has a free slot.
     pub fn change(
         &self,
         under: Option<(&UnlockKey, u32)>,
@@ -361,7 +361,8 @@ fn associated(slot: &[u8]) -> Vec<u8> {
     [b"coffer disk key v1\0".as_slice(), &slot[..SLOT_HEAD]].concat()
 }
 
-/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
+/// Encrypts a key in place. This function must not be inlined, because `wipe_stack` cannot wipe its
+/// caller's own frame.
 #[inline(never)]
 fn encrypt(under: &[u8; KEY_BYTES], nonce: [u8; 24], data: &[u8], text: &mut [u8]) -> Tag {
     XChaCha20Poly1305::new(under.into())
@@ -369,7 +370,7 @@ fn encrypt(under: &[u8; KEY_BYTES], nonce: [u8; 24], data: &[u8], text: &mut [u8
         .expect("a key is far below the cipher's limit")
 }
 
-/// Must not be inlined, for the same reason as `encrypt`.
+/// Decrypts a key in place. Like `encrypt`, this function must not be inlined.
 #[inline(never)]
 fn decrypt(
     under: &[u8; KEY_BYTES],
@@ -398,7 +399,7 @@ pub enum DiskKeyError {
     Memory(#[from] GuardError),
 }
 
-/// Opens a file with the newest disk key, falling back to older ones.
+/// Decrypts a file with the newest disk key, falling back to older keys.
 pub fn with_any<T, E>(
     disk_key: &DiskKey,
     open: impl Fn(&[u8; 32]) -> Result<T, E>,

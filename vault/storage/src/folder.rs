@@ -74,7 +74,7 @@ pub struct FileReader<'a> {
 }
 
 impl<'a> FileReader<'a> {
-    /// Starts at the file's first byte.
+    /// Creates a reader that starts at the beginning of the file.
     pub fn new(folder: &'a dyn Folder, name: &'a str) -> Self {
         Self { folder, name, offset: 0 }
     }
@@ -103,7 +103,7 @@ pub fn replace(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> 
 }
 
 /// Replaces a file atomically and overwrites the old contents, which would otherwise stay on disk
-/// until the space is reused. This has no effect on copy-on-write storage.
+/// until the space is reused. Overwriting has no effect on copy-on-write storage.
 pub fn replace_and_wipe(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
     let before = match folder.open(name) {
         Ok(file) => Some((file, folder.length(name)?)),
@@ -117,8 +117,8 @@ pub fn replace_and_wipe(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Re
     file.flush()
 }
 
-/// A directory on the real disk. It is held by descriptor, so renaming it or its parents has no
-/// effect.
+/// A directory on the real disk. It is accessed through a file descriptor, so it stays usable if it
+/// or one of its parents is renamed.
 pub struct RealFolder {
     descriptor: OwnedFd,
 }
@@ -237,7 +237,8 @@ impl StoredFile for RealFile {
 
     fn free_after(&self, offset: u64) {
         let Ok(known) = self.0.metadata() else { return };
-        // The space was usually freed at an earlier start.
+        // Check the allocated size first, because an earlier run has usually freed the space
+        // already.
         if known.blocks().saturating_mul(BLOCK_BYTES) > offset && known.len() > offset {
             let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             rustix::fs::fallocate(&self.0, hole, offset, known.len() - offset).ok();

@@ -1,5 +1,6 @@
-//! The state directory operations that role changes need, on the cluster directory and on the draft
-//! that replaces it. The simulation substitutes its own disk here.
+//! The state directory operations that a node needs to change its role. They act on the cluster
+//! directory and on the temporary directory that replaces it. The simulation substitutes its own
+//! disk here.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -19,7 +20,7 @@ pub trait Home: Send + Sync {
     fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
     /// Returns whether a file or directory exists.
     fn contains(&self, path: &Path) -> bool;
-    /// Reads a key file, unless another user could have read or replaced it.
+    /// Reads a key file. Fails if the permissions would let another user read or replace the file.
     fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError>;
     /// Swaps two directories atomically.
     fn exchange(&self, one: &str, other: &str) -> io::Result<()>;
@@ -31,7 +32,7 @@ type Opener = fn(&Path) -> Box<dyn Home>;
 
 static SIMULATED: OnceLock<Opener> = OnceLock::new();
 
-/// Replaces all state directories for the rest of this process. `cofferd` never calls this.
+/// Makes the rest of this process use simulated state directories. `cofferd` never calls this.
 pub fn simulate(at: fn(&Path) -> Box<dyn Home>) {
     SIMULATED.get_or_init(|| at);
 }

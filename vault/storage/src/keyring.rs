@@ -21,9 +21,10 @@ pub const NAME: &str = "keyring";
 const FORM: FileFormat = FileFormat { magic: b"COFFRNG1", version: 1 };
 const ENTRY_BYTES: usize = 4 + KEY_BYTES;
 
-/// An epoch that no key has, so values sealed under it are rejected.
+/// An epoch that is never assigned to a key, so any value sealed under it is rejected.
 const INVALID_EPOCH: Epoch = Epoch(0);
-/// The furthest that 16 unfinished rotations can advance beyond the epoch in use.
+/// The maximum plausible gap between a key's epoch and the epoch in use. It allows for 16
+/// unfinished rotations that each skip the maximum number of epochs.
 const LEAD_MAX: u32 = 16 << u16::BITS;
 /// The label that is hashed together with the epoch in a key's digest.
 const DIGEST_LABEL: &[u8] = b"coffer data key";
@@ -35,7 +36,8 @@ pub fn digest_of(key: DataKey<'_>) -> KeyDigest {
     digest
 }
 
-/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
+/// Computes a key's digest. This function must not be inlined, because `wipe_stack` cannot wipe its
+/// caller's own frame.
 #[inline(never)]
 fn mac(key: DataKey<'_>) -> KeyDigest {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.bytes));
@@ -48,7 +50,7 @@ fn mac(key: DataKey<'_>) -> KeyDigest {
 
 /// All data keys that values may still be sealed under.
 pub struct Keyring {
-    /// Ordered by epoch, never empty.
+    /// The keys, ordered by epoch. There is always at least one.
     keys: Vec<(Epoch, Arc<Guarded>)>,
 }
 
@@ -67,8 +69,9 @@ impl Keyring {
         Ok(Self { keys: vec![(Epoch(1), Arc::new(Guarded::filled(KEY_BYTES, fill)?))] })
     }
 
-    /// Returns an unused epoch after `in_use`, skipping `skip` numbers. It also comes after any
-    /// keys from earlier leaders, except implausibly high ones, since any member can send keys.
+    /// Returns an unused epoch after `in_use`, skipping `skip` numbers. The result is also higher
+    /// than the epochs of keys from earlier leaders. Implausibly high epochs are ignored, because
+    /// any member can send keys and could otherwise exhaust the range.
     pub fn next_epoch(&self, in_use: Epoch, skip: u16) -> Option<Epoch> {
         let plausible = self.epochs().filter(|one| one.0.saturating_sub(in_use.0) <= LEAD_MAX);
         let first = plausible.fold(in_use, Epoch::max).0.checked_add(1 + u32::from(skip))?;
@@ -126,7 +129,7 @@ impl Keyring {
     }
 
     /// Returns a copy in which `key` replaces the key for `epoch`.
-    pub(crate) fn with_other(
+    pub(crate) fn with_replaced(
         &self,
         epoch: Epoch,
         key: &[u8; KEY_BYTES],
@@ -271,15 +274,15 @@ mod tests {
     fn key_with_wrong_digest_is_unused_until_replaced() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let ring = ring.with_key(Epoch(6), |key| key.fill(2)).unwrap();
-        let other = ring.with_other(Epoch(6), &[3; KEY_BYTES]).unwrap();
+        let other = ring.with_replaced(Epoch(6), &[3; KEY_BYTES]).unwrap();
         let digest = |ring: &Keyring| ring.key(Epoch(6)).map(digest_of);
         let meant = (Epoch(6), digest(&ring));
         assert!(ring.has(meant) && ring.has((Epoch(6), None)) && !other.has(meant));
         assert_eq!(ring.in_use(meant).epoch, Epoch(6));
-        // Sealing falls back to an older epoch, which is rejected.
+        // With the wrong key, sealing falls back to an older epoch, which the cluster rejects.
         assert_eq!(other.in_use(meant).epoch, Epoch(1));
         assert_eq!(other.without_before(Epoch(6)).in_use(meant).epoch, INVALID_EPOCH);
-        let mended = other.with_other(Epoch(6), &[2; KEY_BYTES]).unwrap();
+        let mended = other.with_replaced(Epoch(6), &[2; KEY_BYTES]).unwrap();
         assert_eq!(mended.in_use(meant).epoch, Epoch(6));
         assert_eq!(mended.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);
         let same_key = DataKey { epoch: Epoch(7), bytes: &[2; KEY_BYTES] };

@@ -55,8 +55,8 @@ impl Keys {
     }
 
     /// Adds a data key, writing it to disk before anything can be sealed under it. If there are
-    /// other managers, the epoch is randomized, because a previous leader may have sent a different
-    /// key to only some of them.
+    /// other managers, the epoch is randomized to avoid a collision with a key that a previous
+    /// leader sent to only some of them.
     pub fn add_epoch(
         &self,
         in_use: Epoch,
@@ -72,14 +72,14 @@ impl Keys {
     }
 
     /// Returns copies of all keys, to send to another manager.
-    pub fn carried(&self) -> ExportedKeys {
+    pub fn export(&self) -> ExportedKeys {
         let carried = self.copies();
         wipe_stack();
         carried
     }
 
-    /// Must not be inlined, because each copy passes through the stack and `wipe_stack` cannot wipe
-    /// its caller's own frame.
+    /// Copies the keys. This function must not be inlined, because each copy passes through the
+    /// stack and `wipe_stack` cannot wipe its caller's own frame.
     #[inline(never)]
     fn copies(&self) -> ExportedKeys {
         let ring = self.ring();
@@ -99,7 +99,7 @@ impl Keys {
             digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
         };
         let Some(key) = keys.get(&epoch).filter(is_meant) else { return Ok(false) };
-        self.persist(self.ring().with_other(epoch, key)?)?;
+        self.persist(self.ring().with_replaced(epoch, key)?)?;
         Ok(true)
     }
 
@@ -113,7 +113,7 @@ impl Keys {
         let mut changed: Option<Keyring> = None;
         for (epoch, key) in keys.iter().filter(|(epoch, _)| Some(**epoch) >= oldest) {
             if ring.key(*epoch).is_none_or(|own| *epoch > in_use && own.bytes != &**key) {
-                changed = Some(changed.as_ref().unwrap_or(&ring).with_other(*epoch, key)?);
+                changed = Some(changed.as_ref().unwrap_or(&ring).with_replaced(*epoch, key)?);
             }
         }
         changed.map_or(Ok(()), |ring| self.persist(ring))

@@ -1,4 +1,5 @@
-//! The on-disk log, made of segments of sealed, chained batches. A single writer flushes all
+//! The on-disk log, which is split into segment files. Each segment contains encrypted batches, and
+//! each batch is linked to the previous one by its authentication tag. A single writer flushes all
 //! pending records together.
 //!
 //! `docs/reference/formats.md` specifies the format, and how a torn tail is distinguished from
@@ -17,7 +18,7 @@ pub use error::LogError;
 pub use format::{BATCH_ALIGN, LogKey};
 pub use index::LogReader;
 pub use mark::MarkFile;
-pub use record::{Opening, Position, Record, Vote};
+pub use record::{OpeningRecord, Position, Record, Vote};
 pub use recover::{Recovered, TornTail};
 pub use writer::{Fault, LogWriter, Renewal, Submission};
 
@@ -43,12 +44,13 @@ pub struct Options {
 pub struct LogLocation {
     /// The directory with the segments.
     pub folder: Arc<dyn Folder>,
-    /// Stored outside the segment directory, so that restoring an older copy of it is detected.
+    /// The file that records the newest segment's number. It is stored outside the segment
+    /// directory, so that replacing that directory with an older copy can be detected.
     pub mark: MarkFile,
 }
 
 impl<F: Folder + 'static> From<Arc<F>> for LogLocation {
-    /// Stores the mark next to the segments, for logs that have only one directory.
+    /// Stores the mark file next to the segments, for logs that have only one directory.
     fn from(folder: Arc<F>) -> Self {
         let folder: Arc<dyn Folder> = folder;
         Self { mark: MarkFile { folder: Arc::clone(&folder), name: "mark".to_owned() }, folder }
@@ -61,7 +63,7 @@ pub type EntryVisitor<'a> = &'a mut dyn FnMut(Position, &[u8]);
 impl Default for Options {
     fn default() -> Self {
         // At the highest measured write rate, a segment fills in 200 ms, and zeroing the next one
-        // takes a tenth of that. A 1 MiB batch keeps flush latency near its minimum.
+        // takes about 20 ms. A 1 MiB batch keeps flush latency near its minimum.
         Self { segment_bytes: 32 << 20, batch_bytes: 1 << 20, keep_bytes: 1 << 20 }
     }
 }
@@ -89,8 +91,8 @@ pub struct WriterHooks {
     pub pulse: Pulse,
 }
 
-/// Like `open`, but passes each entry to `visit` as it is read, so that they need not all be in
-/// memory at once.
+/// Like `open`, but passes each entry to `visit` as it is read, so that the entries do not all have
+/// to be in memory at once.
 pub fn open_with(
     place: LogLocation,
     key: LogKey,
@@ -101,7 +103,7 @@ pub fn open_with(
     let WriterHooks { mut entropy, fault, pulse } = hooks;
     let (recovered, tail) = recover::recover(&place, &key, options.keep_bytes, visit)?;
     let mark = place.mark.renew(&key, tail.last_number, entropy());
-    let mark = mark.map_err(|source| error::io_error("marking", &place.mark.name, source))?;
+    let mark = mark.map_err(|source| error::io_error("updating", &place.mark.name, source))?;
     let folder = place.folder;
     let start = writer::WriterSetup { folder, key, options, entropy, fault, tail, mark, pulse };
     Ok((recovered, LogWriter::start(start)?))

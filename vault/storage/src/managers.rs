@@ -1,5 +1,5 @@
-//! The managers that a node knows, with their keys. A worker trusts this list, and a new manager
-//! falls back on it if it is demoted before it receives the log.
+//! The file that lists the managers known to a node, with their keys. A worker trusts this list,
+//! and a new manager falls back on it if it is demoted before it receives the log.
 //!
 //! The file body has two lists: the managers that the node accepts assignments from, and the
 //! electors, whose reports can change that list (see `coffer_core::node::manager_list`). A list is

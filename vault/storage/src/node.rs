@@ -16,14 +16,16 @@ const BODY_BYTES: usize = 25 + 25 + 8 + 4;
 pub struct Membership {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Never reused within a cluster.
+    /// The manager's Raft ID, which is never reused within a cluster.
     pub raft_id: u64,
-    /// Incremented whenever a cluster is restored from a backup or forced.
+    /// A number that increases whenever the cluster is restored from a backup or a new cluster is
+    /// forced.
     pub recovery_epoch: u32,
 }
 
 impl Membership {
-    /// Returns the associated data that binds this manager's other files to it.
+    /// Returns the associated data that binds this manager's other files to its cluster and node
+    /// IDs.
     pub fn context(self) -> Vec<u8> {
         let mut context = Vec::with_capacity(50);
         context.extend_from_slice(self.cluster.object().as_bytes());

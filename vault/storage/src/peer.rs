@@ -1,4 +1,5 @@
-//! A manager's peer link keys, sealed under the disk key.
+//! The file with a manager's peer keys, which authenticate it to other managers. The file is sealed
+//! under the disk key.
 //!
 //! The file body has five parts, each encoded as `length u32 | bytes`: the current key, the next
 //! key (empty if there is none), the rollovers, and the index (u64) and members of the membership
@@ -20,9 +21,9 @@ use super::{managers, rollovers};
 pub const NAME: &str = "peer";
 const FORM: FileFormat = FileFormat { magic: b"COFFPER1", version: 1 };
 
-/// A private key for the peer link.
+/// A private key for connections between managers.
 pub struct PeerKey {
-    /// PKCS #8 in DER.
+    /// The private key in PKCS #8 DER format.
     document: Zeroizing<Vec<u8>>,
     pin: KeyPin,
 }
@@ -30,17 +31,18 @@ pub struct PeerKey {
 /// The contents of the file.
 pub struct PeerKeys {
     pub current: PeerKey,
-    /// Written before it is announced, and used once every voter knows it.
+    /// The next key. It is written to disk before it is announced, and is used once every voter
+    /// knows it.
     pub next: Option<PeerKey>,
     /// Each earlier key's signature on its successor, oldest first. A manager that was removed or
-    /// left behind uses them to authenticate this manager's probe replies.
+    /// missed a key change uses these signatures to authenticate this manager's probe replies.
     pub rollovers: Vec<Rollover>,
-    /// The peers to accept until the log has a later membership. Empty on the first manager.
+    /// The membership at the time that this manager joined. These peers are accepted until the log
+    /// has a later membership. The list is empty on the cluster's first manager.
     pub joined: MemberList,
 }
 
 impl PeerKey {
-    /// Generates a key.
     pub fn generate() -> Result<Self, KeyError> {
         Self::parse(KeyDocument::generate(&entropy::source())?.expose())
     }
@@ -68,7 +70,7 @@ impl PeerKeys {
         Ok(Self { current: PeerKey::generate()?, next: None, rollovers, joined })
     }
 
-    /// Replaces the key in use, which signs its successor first.
+    /// Signs `next` with the current key, and then makes it the current key.
     pub fn switch_to(&mut self, next: PeerKey, own: Membership) -> Result<(), KeyError> {
         let random = entropy::source();
         let old = SigningKey::parse(self.current.expose(), &random)?;
@@ -79,7 +81,7 @@ impl PeerKeys {
         Ok(())
     }
 
-    /// Returns the bytes of the file. The nonce must be random.
+    /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         let mut members = Vec::new();
         managers::put_list(&mut members, &self.joined.members);
@@ -93,7 +95,7 @@ impl PeerKeys {
         seal_file(FORM, disk_key, nonce, context, &body)
     }
 
-    /// Parses the file.
+    /// Decrypts and parses the file.
     pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Self, FileError> {
         let body = open_file(NAME, FORM, disk_key, context, file)?;
         Self::parse_body(&body).ok_or(FileError::Content { file: NAME, offset: 40 })

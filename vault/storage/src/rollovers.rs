@@ -1,6 +1,7 @@
-//! The signatures with which each of this node's keys vouches for the next
-//! (`coffer_pki::rollover`). They are public, so the file is not encrypted. It is kept across
-//! promotions and demotions, so that a worker that missed both still recognizes this node.
+//! The file that records this node's key changes, each as the old key's signature on the new key
+//! (see `coffer_pki::rollover`). The signatures are public, so the file is not encrypted. It is
+//! kept across promotions and demotions, so that a worker that was offline during both still
+//! recognizes this node.
 //!
 //! The file lists the rollovers oldest first, each as `length u8 | bytes`.
 
@@ -16,7 +17,7 @@ use super::node::Membership;
 /// The file name in the cluster directory.
 pub const NAME: &str = "rollovers";
 
-/// Reads the file. A node that has never changed its key has none.
+/// Reads the rollovers. Returns an empty list if the node has never changed its key.
 pub fn read(folder: &dyn Folder) -> Vec<Rollover> {
     folder.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
 }

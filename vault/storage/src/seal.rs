@@ -40,7 +40,7 @@ pub enum FileError {
     Content { file: &'static str, offset: usize },
 }
 
-/// Joins parts into a body, each as length u32 | bytes.
+/// Joins parts into a file body, encoding each as `length u32 | bytes`.
 pub(super) fn join_parts(parts: &[&[u8]]) -> Zeroizing<Vec<u8>> {
     let length = parts.iter().map(|part| 4 + part.len()).sum();
     let mut body = Zeroizing::new(Vec::with_capacity(length));
@@ -63,7 +63,7 @@ pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8];
     body.is_empty().then_some(parts)
 }
 
-/// Seals a body into the bytes of a file. The nonce must be random.
+/// Encrypts a body and returns the complete file contents. The nonce must be random.
 pub(crate) fn seal_file(
     form: FileFormat,
     key: &[u8; 32],
@@ -87,7 +87,8 @@ pub(crate) fn seal_file(
     file
 }
 
-/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
+/// Encrypts a body in place. This function must not be inlined, because `wipe_stack` cannot wipe
+/// its caller's own frame.
 #[inline(never)]
 fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8]) -> Tag {
     XChaCha20Poly1305::new(key.into())
@@ -118,7 +119,7 @@ pub(crate) fn open_file(
     }
 }
 
-/// Must not be inlined, for the same reason as `encrypt`.
+/// Decrypts a body in place. Like `encrypt`, this function must not be inlined.
 #[inline(never)]
 fn decrypt(
     key: &[u8; 32],

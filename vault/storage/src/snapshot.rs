@@ -1,5 +1,5 @@
-//! Snapshot files, which store records in sealed pieces. The key is derived from a data key, so any
-//! manager in the cluster can open them.
+//! Snapshot files, which store records in separately encrypted chunks called pieces. The key is
+//! derived from a data key, so any manager in the cluster can decrypt a snapshot.
 //!
 //! ```text
 //! head:  magic "COFFSNP1" | version u16 | reserved 2 = 0 | epoch u32 | salt 32
@@ -26,10 +26,11 @@ const VERSION: u16 = 1;
 const HEAD_BYTES: usize = 48;
 const PIECE_HEAD: usize = 8;
 const TAG: usize = 16;
-/// A piece is sealed once it has this many bytes: large enough for the cipher's full speed, small enough
-/// to be read without much memory.
+/// The size at which a piece is encrypted and written. It is large enough for the cipher to run at
+/// full speed, and small enough to read without using much memory.
 const PIECE_BYTES: usize = 128 << 10;
-/// Flush after this many bytes, so that the log's flushes never wait behind more than this.
+/// The number of bytes written between flushes. It limits how long a snapshot can delay the log's
+/// own flushes.
 const FLUSH_BYTES: u64 = 1 << 20;
 /// The rate limit for writing snapshots, which are less urgent than log writes.
 const BYTES_PER_SECOND: u64 = 200_000_000;
@@ -51,7 +52,7 @@ pub enum SnapshotError {
     Epoch { file: String, epoch: u32 },
     #[error("{file}: offset {offset}: damaged, or belongs to another cluster")]
     Damaged { file: String, offset: u64 },
-    #[error("{file}: offset {offset}: cannot be read")]
+    #[error("{file}: offset {offset}: cannot read the file")]
     Io {
         file: String,
         offset: u64,
@@ -101,7 +102,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Starts a file. The salt must be random.
+    /// Creates a temporary snapshot file and writes its header. The salt must be random.
     pub fn create(
         folder: Arc<dyn Folder>,
         name: &str,
@@ -151,7 +152,7 @@ impl SnapshotWriter {
         let aad = self.sealing.associated(self.piece, head);
         let nonce = Sealing::nonce(self.piece);
         let tag = self.sealing.key.seal_in_place_separate_tag(nonce, aad, body);
-        let tag = tag.map_err(|_| io::Error::other("a piece is too long to be sealed"))?;
+        let tag = tag.map_err(|_| io::Error::other("a snapshot chunk is too large to encrypt"))?;
         self.buffer.extend_from_slice(tag.as_ref());
         self.file.write_at(self.offset, &self.buffer)?;
         self.offset += as_u64(self.buffer.len());

@@ -22,9 +22,9 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 /// A record of whether a writer has a disk operation in progress, and since when. Clones share
 /// state.
 #[derive(Clone)]
-pub struct Pulse(Arc<Beat>);
+pub struct Pulse(Arc<PulseState>);
 
-struct Beat {
+struct PulseState {
     origin: Instant,
     /// The start of the current operation in nanoseconds since `origin`, plus one. Zero when idle.
     since: AtomicU64,
@@ -34,7 +34,7 @@ struct Beat {
 impl Default for Pulse {
     fn default() -> Self {
         let (origin, since) = (Instant::now(), AtomicU64::new(0));
-        Self(Arc::new(Beat { origin, since, flushes: Histogram::default() }))
+        Self(Arc::new(PulseState { origin, since, flushes: Histogram::default() }))
     }
 }
 
@@ -102,8 +102,8 @@ pub struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Starts monitoring the writers, each labeled with the name of its files. `lost` is called at
-    /// most once.
+    /// Starts monitoring the writers, each labeled with the name of its log. `lost` is called at
+    /// most once, when an operation exceeds the `lost_after` timeout.
     pub fn start(
         writers: Vec<(&'static str, Pulse)>,
         timeouts: DiskTimeouts,
@@ -144,7 +144,8 @@ impl DiskWatch {
         &self.writers
     }
 
-    /// Returns a receiver that is notified of state changes, for example to transfer leadership.
+    /// Returns a receiver that is notified when the disk's state changes. A leader uses it to step
+    /// down when its disk hangs.
     pub fn states(&self) -> watch::Receiver<DiskState> {
         self.state.clone()
     }

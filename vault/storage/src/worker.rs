@@ -1,5 +1,5 @@
-//! The addresses that a worker stores: its own, in case it is promoted, and the managers' last
-//! known ones. The presence of this file marks a directory as a worker's.
+//! The file in which a worker stores addresses: its own address, in case it is promoted, and the
+//! managers' last known addresses. A cluster directory that contains this file belongs to a worker.
 //!
 //! The file body is the worker's address, a u16 count, and each manager's node ID and address. Each
 //! string is encoded as `length u16 | bytes`.

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{Tls, TlsError, certificates, provider};
 
-/// These servers use HTTP/1.1.
+/// The ALPN protocol for external CAs and JWT issuers, which use HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
 
 /// Builds a client that trusts certificates issued by `root` for the server's name. It presents

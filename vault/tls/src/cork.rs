@@ -60,8 +60,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns whether a flush can be deferred. The first in a poll can, as can later ones in the
-    /// same poll that follow a new write.
+    /// Returns whether a flush can be deferred. The first flush in a poll can always be deferred. A
+    /// later flush in the same poll can be deferred only if it follows a new write.
     fn can_wait(&mut self, context: &Context<'_>) -> bool {
         let is_new = std::mem::take(&mut self.is_new);
         match self.put_off {

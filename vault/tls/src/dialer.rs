@@ -1,5 +1,5 @@
-//! A manager's peers: which keys it accepts, where they are, and its connections to them. There is
-//! one connection per peer and purpose, opened on first use and reopened when it breaks.
+//! Tracks the other managers' accepted keys and addresses, and this manager's connections to them.
+//! There is one connection per peer and purpose, opened on first use and reopened when it breaks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,21 +38,23 @@ pub enum Lane {
     Output,
 }
 
-/// Opens and keeps the connections of the peer link.
+/// A pool of peer link connections to the other managers.
 pub struct Dialer {
     tls: Option<Arc<Tls>>,
     directory: Arc<Mutex<Directory>>,
-    /// Whether Raft's calls may be sent and received. See `start_raft`.
+    /// Whether Raft RPCs may be sent and received. See `start_raft`.
     is_raft_started: AtomicBool,
-    /// Connections run here even if their first user runs on a runtime of lower priority.
+    /// The runtime that drives the connections. Without it, a connection would run on the runtime
+    /// of its first user, which may have a lower priority.
     runtime: RuntimeExecutor,
 }
 
 #[derive(Default)]
 struct Directory {
     peers: PeerSet,
-    /// Addresses at which a peer's key was seen, which take precedence over the membership's. Keyed
-    /// by Raft ID, so that a stale address is not reused when a demoted node is promoted again.
+    /// Addresses at which a peer has authenticated with its key. These take precedence over the
+    /// addresses in Raft's membership. They are keyed by Raft ID, so that a stale address is not
+    /// reused when a demoted node is promoted again.
     verified: BTreeMap<u64, String>,
     channels: BTreeMap<(String, Lane), Channel>,
     /// The node, authenticated key and revocation flag of each open connection.
@@ -89,8 +91,8 @@ impl Dialer {
         }
     }
 
-    /// Lets Raft's calls through. Until then a starting manager only asks its peers which managers
-    /// were removed while it was offline.
+    /// Allows Raft RPCs to be sent and received. Until this is called, a starting manager only asks
+    /// its peers which managers were removed while it was offline.
     pub fn start_raft(&self) {
         self.is_raft_started.store(true, Ordering::Release);
     }
@@ -128,8 +130,8 @@ impl Dialer {
         self.directory.lock().peers.accepted(key).map(|peer| (peer.id, peer.raft_id))
     }
 
-    pub fn is_shunned(&self, raft_id: u64) -> bool {
-        self.directory.lock().peers.is_shunned(raft_id)
+    pub fn is_reported_removed(&self, raft_id: u64) -> bool {
+        self.directory.lock().peers.is_reported_removed(raft_id)
     }
 
     /// Returns whether a peer's reports about this manager are trusted.
@@ -152,7 +154,8 @@ impl Dialer {
         self.directory.lock().peers.known().members.iter().find(|member| member.id == id).cloned()
     }
 
-    /// Dials a manager at this address from now on. Its key must have been seen there.
+    /// Sets the address for future connections to a manager. The manager must already have
+    /// authenticated with its key at this address.
     pub fn set_address(&self, id: NodeId, raft_id: u64, addr: &str) {
         let mut directory = self.directory.lock();
         if directory.address_of(id.as_str()).as_deref() != Some(addr) {
@@ -161,7 +164,8 @@ impl Dialer {
         }
     }
 
-    /// Returns the address at which a manager's key was seen, even if it is not a member yet.
+    /// Returns the address at which a manager has authenticated with its key, even if it is not a
+    /// Raft member yet.
     pub fn verified_address(&self, raft_id: u64) -> Option<String> {
         self.directory.lock().verified.get(&raft_id).cloned()
     }
@@ -222,7 +226,7 @@ async fn connect_peer(
     let (stream, key) = connecting.await.map_err(io::Error::other).flatten()?;
     let mut directory = directory.lock();
     if directory.peers.accepted(key).is_none_or(|peer| peer.id.as_str() != node_id) {
-        return Err(refused("the peer key at this address is not the manager's"));
+        return Err(refused("the server's key does not belong to the expected manager"));
     }
     let is_revoked = Arc::default();
     directory.connections.retain(|(.., is_revoked)| is_revoked.strong_count() > 0);

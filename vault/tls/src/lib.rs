@@ -35,7 +35,7 @@ pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};
 pub use verifier::UNKNOWN_KEY;
 
-/// gRPC uses HTTP/2.
+/// The ALPN protocol for gRPC, which uses HTTP/2.
 const ALPN: &[u8] = b"h2";
 /// The ALPN protocol for a returning node, whose certificate is no longer valid. The node
 /// authenticates with only its key, and may only request a new certificate.
@@ -109,7 +109,8 @@ impl Tls {
         self.current().server
     }
 
-    /// Returns the settings for the name and protocol that a client asks for, if there are any.
+    /// Returns the server configuration for the server name and ALPN protocol that a client
+    /// requested. Returns `None` if it requested the peer link and this node has no peer key.
     pub fn server_for(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         if hello.server_name() == Some(PEER_LINK) {
             return self.peer.read().as_ref().map(|peer| Arc::clone(&peer.server));

@@ -8,13 +8,13 @@ use coffer_pki::identity::Claim;
 pub enum ProvenIdentity {
     /// The peer presented no certificate.
     Nothing,
-    /// The peer has a valid certificate for this node.
+    /// The peer has a valid node certificate with this identity.
     Node(Claim),
     /// The peer has the key of a certificate that is no longer valid. The node's record may still
     /// list that key.
     Key(Claim),
-    /// The peer has this peer link key. Raft's membership determines which manager, if any, it
-    /// belongs to.
+    /// The peer authenticated with this key on the peer link. Raft's membership determines which
+    /// manager, if any, the key belongs to.
     Peer(KeyPin),
 }
 
@@ -27,7 +27,7 @@ impl ProvenIdentity {
         }
     }
 
-    /// Returns the key that was proved on the peer link.
+    /// Returns the key that the peer authenticated with, if it used the peer link.
     pub fn peer_key(&self) -> Option<KeyPin> {
         match self {
             Self::Peer(key) => Some(*key),

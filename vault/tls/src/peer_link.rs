@@ -64,7 +64,7 @@ impl PeerTls {
     }
 }
 
-/// Returns the key that the other side of a peer link proved.
+/// Returns the key that the other side of a peer link authenticated with.
 pub fn proven_key(session: &CommonState) -> io::Result<KeyPin> {
     let shown = session.peer_certificates().and_then(<[_]>::first);
     let key = PublicKey::from_der(shown.map_or(&[], |key| key.as_ref()));

@@ -46,8 +46,8 @@ pub(super) fn objects(effect: &Effect) -> String {
         .unwrap_or_default()
 }
 
-/// Returns a line listing the affected secrets, if any. If the list is truncated, adds a command
-/// that shows them all.
+/// Returns a line that lists the affected secrets, or `None` if there are none. If the list is
+/// truncated, the line includes a command that shows them all.
 pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
     let sample = effect.objects.as_ref().filter(|objects| objects.count > 0)?;
     let rest = match effect.names.trim_end_matches('*') {

@@ -45,7 +45,8 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
 
 async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
     let AddIssuerArgs { kind, url, keys, ca, private, client_id, scope, groups_claim, name } = args;
-    // Also parse both files locally, so that a file containing a private key is never sent.
+    // Parse the key and CA files here, even though the manager also does, so that a file that
+    // contains a private key is never sent.
     let keys =
         keys.map(|file| Ok::<_, Failure>(KeySet::parse(read(&file)?.as_bytes())?)).transpose()?;
     let issuer = Issuer {

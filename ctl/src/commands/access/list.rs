@@ -31,7 +31,7 @@ const HOLDER_COLUMNS: &[Column] = &[
     shown("How", "HOW"),
 ];
 
-/// The error for a subject that is missing from the list.
+/// The error for an identity or group that does not exist or that the caller cannot see.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("identity or group {0} not found, or not visible to you; see 'coffer access ls'")]
 struct NotListed(SubjectName);
@@ -63,8 +63,8 @@ fn kind(subject: &Subject) -> &'static str {
     if subject.is_group { "group" } else { "identity" }
 }
 
-/// Returns an identity's status. This is empty for groups, and when the identity's ID was withheld
-/// because the caller cannot see all access.
+/// Returns an identity's status. The status is empty for a group, and for an identity whose details
+/// the manager withheld because the caller may not see all access rules.
 fn status(subject: &Subject, now_ns: i64) -> String {
     let word = match subject {
         Subject { is_group: true, .. } => "",
@@ -118,7 +118,7 @@ fn document(subject: &Subject, all: &[Subject]) -> Value {
     })
 }
 
-/// Lists the holders of a permission.
+/// Lists the identities and groups that have a permission.
 pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let (holders, is_cut) = Client::connect(host).await?.who(right.parts()).await?;

@@ -21,7 +21,7 @@ use crate::{clock, human, out};
 
 /// The exit code when the cluster differs from the file, or a test fails.
 const CODE_DIFFERS: u8 = 2;
-/// The exit code when access has changed since the plan.
+/// The exit code when the cluster's access rules have changed since the plan was computed.
 const CODE_STALE: u8 = 3;
 
 /// A parsed policy file with its name and source text.
@@ -113,7 +113,8 @@ fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failu
     if failures.is_empty() { Ok(()) } else { Err(Failure::silent(CODE_DIFFERS)) }
 }
 
-/// Runs the file's own tests and, if they pass, requests a plan.
+/// Runs the tests in a policy file and, if they pass, asks the managers what applying the file
+/// would change.
 async fn plan(host: &Host, source: &PolicySource) -> Result<PolicyPlan, Failure> {
     let failures = source.failures_under(source);
     if !failures.is_empty() {
@@ -129,7 +130,8 @@ async fn apply(
     yes: bool,
 ) -> Result<(), Failure> {
     let planned = plan(host, source).await?;
-    // The plan is the user's only warning, so do not apply it if it cannot be printed.
+    // The printed plan is the user's only warning of what will change, so stop if it cannot be
+    // printed.
     out::line(screen(&planned))
         .map_err(|error| Failure::new(format_args!("cannot show the plan: {error}")))?;
     if planned.changes.is_empty() {
@@ -139,7 +141,7 @@ async fn apply(
         return Err(stale());
     }
     if !planned.refusal.is_empty() {
-        return Err(Failure::new("nothing was changed: you may not apply this plan"));
+        return Err(Failure::new("nothing was changed: you are not allowed to apply this plan"));
     }
     if !yes && planned.changes.iter().any(|change| change.takes_away) {
         if !io::stdin().is_terminal() {
@@ -183,8 +185,8 @@ fn screen(plan: &PolicyPlan) -> String {
         parts.push(plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"));
         parts.extend((!effects.is_empty()).then(|| effects.join("\n")));
     }
-    let refusal =
-        (!plan.refusal.is_empty()).then(|| format!("You may not apply this: {}", plan.refusal));
+    let refusal = (!plan.refusal.is_empty())
+        .then(|| format!("You are not allowed to apply this plan: {}", plan.refusal));
     let notes = plan.notes.iter().cloned().chain(refusal).chain([summary(plan)]);
     parts.push(notes.collect::<Vec<_>>().join("\n"));
     parts.join("\n\n")
@@ -211,14 +213,14 @@ fn summary(plan: &PolicyPlan) -> String {
 }
 
 fn fields(plan: &PolicyPlan) -> Value {
-    let said = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let change = |one: &FactChange| json!({"Before": said(&one.before), "After": said(&one.after), "TakesAway": one.takes_away});
+    let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let change = |one: &FactChange| json!({"Before": non_empty(&one.before), "After": non_empty(&one.after), "TakesAway": one.takes_away});
     json!({
         "Index": plan.index,
         "Changes": plan.changes.iter().map(change).collect::<Value>(),
         "Effects": effects::fields(&plan.effects),
         "MoreEffects": plan.has_more_effects,
         "Notes": plan.notes,
-        "Refusal": said(&plan.refusal),
+        "Refusal": non_empty(&plan.refusal),
     })
 }

@@ -93,12 +93,14 @@ fn row(request: &AccessRequest) -> Row {
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-/// Shows a request and then approves it. If the request is not open, the managers report why.
+/// Shows a role request and then approves it. If the request is no longer open, the managers reject
+/// the approval and explain why.
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let all = Client::connect(host).await?.requests().await?;
     if let Some(request) = all.iter().find(|one| one.id == id.as_str() && one.status == "open") {
         out::progress(screen(request))?;
-        // The requester supplied this command line, so make sure the approver sees what it grants.
+        // The approver usually pastes this command from the requester, so require confirmation
+        // after showing what it grants.
         if !yes && !io::stdin().is_terminal() {
             return Err(Failure::new(
                 "nothing was approved: standard input is not a terminal; pass --yes to confirm",
@@ -125,7 +127,7 @@ async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failur
 fn screen(request: &AccessRequest) -> String {
     let binding = request.binding.clone().unwrap_or_default();
     format!(
-        "{} asks to be {} over {} for {}.\nReason: {}\nIt adds:\n  {}",
+        "{} requests the {} role over {} for {}.\nReason: {}\nThis would grant:\n  {}",
         binding.subject,
         binding.role,
         binding.names,

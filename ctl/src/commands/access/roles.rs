@@ -1,4 +1,4 @@
-//! `coffer access roles`: prints the role table that the managers enforce.
+//! `coffer access roles`: prints a table of each role's permissions.
 
 use coffer_core::access::{Kind, Role, Verb};
 use serde_json::{Value, json};

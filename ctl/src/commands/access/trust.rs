@@ -11,7 +11,8 @@ use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
 };
 use crate::client::{
-    self, AccessToken, AddedLogin, Client, IdentityChange, Labels, NewLogin, NewWay, Subject,
+    self, AccessToken, AddedLogin, Client, IdentityChange, Labels, NewLogin, NewLoginMethod,
+    Subject,
 };
 use crate::commands::login::{JWT_VARIABLE, POD_FOLDER};
 use crate::exit::{self, Failure};
@@ -33,7 +34,7 @@ enum RemoveError {
     #[error("token {0} not found; see 'coffer access token ls'")]
     NotFound(String),
     #[error("expected a token ID, not the token itself; see 'coffer access token ls'")]
-    NoId,
+    TokenInsteadOfId,
 }
 
 /// Runs a trust, token or issuer subcommand.
@@ -47,18 +48,20 @@ pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failur
     }
 }
 
-/// Adds a login, and returns the response with a summary of the program's permissions.
+/// Adds a login method for a program. Returns the manager's response and a summary of the program's
+/// permissions.
 async fn add(
     host: &Host,
     args: &ProgramArgs,
     until: i64,
-    way: NewWay,
+    way: NewLoginMethod,
 ) -> Result<(AddedLogin, String), Failure> {
     let ProgramArgs { role, names, addr, yes, name } = args;
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
-    let asks = names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    if let Some(binding) = binding.as_ref().filter(|_| asks) {
+    let needs_confirmation =
+        names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
+    if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
         confirm_all_names(host, binding)?;
     }
     let (client, addr) = (Client::connect(host).await?, addr.clone().unwrap_or_default());
@@ -70,14 +73,15 @@ async fn add(
         let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
         return Ok((added, shared.unwrap_or_else(advice)));
     };
-    // Ignore errors here, because the token has not been printed yet and is shown only once.
+    // Ignore errors from this dry run. A new token can be shown only once, and failing now would
+    // lose it.
     let reach = client.grant(&binding, true).await.as_ref().map(match_summary).unwrap_or_default();
     let granted = format!("{name} is {}. {reach}", display::role_over_names(&binding));
     Ok((added, [granted].into_iter().chain(shared).collect::<Vec<_>>().join("\n")))
 }
 
-/// Describes an existing identity's logins and roles. The new login shares them, so a pipeline that
-/// needs different permissions should use another name.
+/// Describes an existing identity's logins and roles. All logins of an identity have the same
+/// permissions, so a pipeline that needs different ones should use a separate identity.
 fn shared_rights(known: &Subject) -> String {
     let logins = known.logins.iter().map(|login| format!("logs in with {login}"));
     let tokens = known.tokens.iter().map(|token| format!("logs in with token {}", token.id));
@@ -94,7 +98,8 @@ fn shared_rights(known: &Subject) -> String {
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
     let until = args.end.resolve(clock::now_ns()).unwrap_or(0);
-    let (added, rights) = add(host, &args.program, until, NewWay::Jwt(login.to_string())).await?;
+    let (added, rights) =
+        add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
     let secret =
         names.as_ref().map(Names::as_str).filter(|one| !one.ends_with('*')).unwrap_or("NAME");
@@ -102,7 +107,8 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let mut all = all.filter_map(|listed| Some((listed.issuer?, listed.are_keys_given)));
     let (issuer, are_keys_given) =
         all.find(|(one, _)| one.name == login.issuer().as_str()).unwrap_or_default();
-    // Another admin may have added an issuer under a well-known name.
+    // Say how the issuer is verified, because another admin may have added it under a well-known
+    // name but with custom keys or a custom CA.
     let trusted = match issuer.ca {
         _ if are_keys_given => ", with keys supplied by an admin",
         Some(_) => ", with a CA supplied by an admin",
@@ -119,7 +125,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     ))?)
 }
 
-/// Returns the job configuration for this kind of issuer.
+/// Returns instructions for configuring a CI job or pod to log in with this kind of issuer.
 fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
@@ -150,12 +156,12 @@ fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) ->
 }
 
 async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
-    // Map 'never' to the maximum, so that it gets the same error as any other expiry that is too
-    // late.
+    // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
+    // like any other expiry that is too far away.
     let until =
         args.end.resolve(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
-    let way = NewWay::Token(AccessToken { until, from, ..AccessToken::default() });
+    let way = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, way).await?;
     let (secret, token) = (Zeroizing::new(added.token_secret), added.token.unwrap_or_default());
     if args.quiet {
@@ -201,7 +207,7 @@ async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
         let Some((name, _)) = all.iter().find(|(_, token)| token.id == *id) else {
             let is_secret = id.starts_with("coffer_");
             missing.push(if is_secret {
-                RemoveError::NoId
+                RemoveError::TokenInsteadOfId
             } else {
                 RemoveError::NotFound(id.clone())
             });

@@ -15,7 +15,7 @@ use crate::out;
 /// The exit code when the permission is denied.
 const CODE_NO: u8 = 1;
 
-/// The separator that aligns list items under the first one.
+/// A newline and enough indentation to align each list item under the first one.
 const NEXT_LINE: &str = "\n           ";
 
 /// Shows the caller's identity, login and bindings.
@@ -98,7 +98,8 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
         None => client.who_am_i().await?.identity,
     };
     let reason = args.explain.then(|| explanation(&answer, args.right.parts(), &subject));
-    // The exit code carries the result, so a closed pipe must not change it.
+    // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
+    // result.
     if args.format.is_json() {
         let (allowed, services) = (answer.allowed, &answer.services);
         out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;

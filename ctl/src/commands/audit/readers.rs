@@ -1,4 +1,4 @@
-//! `coffer audit reads`: one line for each reader and version.
+//! `coffer audit reads`: summarizes who read a value, with one line per reader and version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +20,23 @@ const COLUMNS: &[Column] = &[
     hidden("FirstAt", "FIRST AT"),
     hidden("LastAt", "LAST AT"),
 ];
-/// The maximum number of summary lines. Any further readers are counted together.
+/// The maximum number of summary lines. Readers beyond this limit are grouped as `(others)`.
 const LINES_MAX: usize = 100_000;
 
-/// The reader, its node, the version if known, and the kind of access.
+/// The key of a summary line: the reader, its node, the version (0 if unknown), and the kind of
+/// access.
 type Key = (String, String, u64, &'static str);
 
 #[derive(Default)]
 struct Summary {
-    /// The count, first time and last time for each key.
+    /// For each key, the number of accesses and the times of the first and last one.
     lines: BTreeMap<Key, (u64, i64, i64)>,
-    /// The reasons why reads may be missing.
+    /// Explanations of why the summary may be incomplete.
     gaps: BTreeSet<String>,
 }
 
-/// Reads all records that match, and prints their summary. Fails if a node's records are missing.
+/// Fetches all matching records and prints a summary of them. Fails if any node's records are
+/// missing.
 pub(super) async fn summarize(
     host: &Host,
     query: AuditQuery,

@@ -1,5 +1,5 @@
-//! Formats an audit record as a table row or as `--format` fields. Calls and opens share the same
-//! layout.
+//! Formats an audit record as a table row or as `--format` fields. Records of API calls and of file
+//! opens use the same layout.
 
 use serde_json::{Value, json};
 
@@ -21,8 +21,9 @@ pub(super) fn header(mut page: Page) -> Page {
     page
 }
 
-/// Appends a record. A pipe gets one long line. A terminal gets a short one, followed by the
-/// details on indented lines, which cannot be mistaken for records.
+/// Appends a record to `page`. When writing to a pipe, the record is one long line. On a terminal,
+/// it is a short line followed by details, which are indented so that they cannot be mistaken for
+/// other records.
 pub(super) fn row(mut page: Page, record: &AuditRecord) -> Page {
     const INDENT: &str = "    ";
     let Some(width) = page.width() else {
@@ -54,14 +55,15 @@ fn narrow_columns(time: &str, who: &str, call: &str) -> String {
     format!("{time:<19}  {who:<15}  {call:<22}  ")
 }
 
-/// Lays out one row. Records are streamed, so the column widths are fixed to fit typical values.
+/// Formats one row. The column widths are fixed and sized for typical values, because records are
+/// printed as they arrive.
 fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
     format!(
         "{time:<30}   {who:<17}   {uid:<10}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}"
     )
 }
 
-/// Returns whether the cluster itself performed the action.
+/// Returns whether the record describes an action by the cluster itself rather than by a caller.
 fn has_no_caller(record: &AuditRecord) -> bool {
     matches!(record.call.as_str(), "audit" | "canary" | "certificate issued")
 }
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn record_renders_as_one_line() {
+    fn audit_record_renders_as_one_line() {
         let root = AuditRecord {
             pid: 7,
             call: "/coffer.v1.Secrets/Create".into(),

@@ -60,7 +60,7 @@ fn plain(log: &VerifiedLog) -> String {
     let dropped = match first.saturating_sub(1) {
         0 => String::new(),
         count if *first_at == 0 || records(log) == 0 => {
-            format!("; {count} older ones were dropped")
+            format!("; {count} older records were dropped")
         }
         count => format!(
             "; {count} from before {} were dropped",

@@ -42,8 +42,8 @@ pub(super) fn encryption_key(
     Ok((recipients, passphrase))
 }
 
-/// Returns the identity or passphrase to decrypt `backup` with. They cannot both come from standard
-/// input.
+/// Returns the age identity or passphrase that decrypts `backup`. Fails if both the key and the
+/// backup would be read from standard input.
 pub(super) fn key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Failure> {
     let stdin = Path::new("-");
     let file = args.identity.as_deref().or(args.passphrase_file.as_deref());

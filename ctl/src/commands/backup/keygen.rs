@@ -23,18 +23,18 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     let mut command = Command::new(daemon);
     command.arg("keygen").stdin(Stdio::null()).stdout(target.stdio()?).stderr(Stdio::piped());
     let made = command.output().map_err(|error| BackupError::NoKey(os_error(&error)))?;
-    let said = String::from_utf8_lossy(&made.stderr);
-    let said = said.trim();
+    let daemon_output = String::from_utf8_lossy(&made.stderr);
+    let daemon_output = daemon_output.trim();
     if !made.status.success() {
-        return Err(BackupError::NoKey(said.to_owned()).into());
+        return Err(BackupError::NoKey(daemon_output.to_owned()).into());
     }
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     if is_stdout {
-        out::error_line(said);
+        out::error_line(daemon_output);
         return Ok(());
     }
-    out::line(said)?;
+    out::line(daemon_output)?;
     out::error_line(format_args!(
         "The private key is in {name}. Keep two copies outside the cluster; backups cannot be decrypted without it."
     ));

@@ -16,7 +16,7 @@ pub(super) enum Target {
     File(PartialFile),
 }
 
-/// A partial file that is deleted on drop unless it was finished.
+/// A file that is still being written. It is deleted on drop unless `finish` has succeeded.
 pub(super) struct PartialFile {
     file: File,
     part: PathBuf,

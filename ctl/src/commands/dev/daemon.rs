@@ -41,8 +41,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Starts the daemon in its own process group, so that Ctrl-C reaches only this process, which
-    /// then stops it cleanly.
+    /// Starts the daemon in its own process group. Ctrl-C then reaches only this process, which can
+    /// stop the daemon cleanly.
     pub(super) fn start(binary: &Path, place: &DevDir) -> Result<Self, DevError> {
         let failed = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),

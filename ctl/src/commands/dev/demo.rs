@@ -1,4 +1,5 @@
-//! The demo, which follows one secret step by step and prints the equivalent commands.
+//! The `coffer dev` demo. It creates, uses and rotates a secret, and prints the equivalent command
+//! for each step.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ const SCRIPT: &str = "
        until new=$(cat $f) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done
        echo \"$new\"; echo \"(the task now sleeps)\"; exec sleep infinity";
 
-/// A line that the task prints when it reaches a certain point.
+/// A line that the demo task prints to signal that it has finished a step.
 struct Milestone {
     line: &'static str,
     /// The error text to use if the line never appears.
@@ -126,10 +127,10 @@ fn print_output(text: &str) -> Result<(), Failure> {
 }
 
 fn print_log_lines(lines: &[LogsChunk]) -> Result<(), Failure> {
-    let look =
+    let style =
         LogStyle { service: SERVICE.to_owned(), widest_slot: 1, with_ids: true, timestamps: false };
     lines.iter().try_for_each(|line| {
-        print_output(&format!("{}{}", look.prefix(line), String::from_utf8_lossy(&line.line)))
+        print_output(&format!("{}{}", style.prefix(line), String::from_utf8_lossy(&line.line)))
     })
 }
 
@@ -182,8 +183,8 @@ fn describe(task: &Task, lines: &[LogsChunk]) -> String {
         "" => format!("it is {}", task.current().word().to_lowercase()),
         error => error.to_owned(),
     };
-    let said = lines.iter().map(|line| format!("\n{}", String::from_utf8_lossy(&line.line)));
-    error + &said.collect::<String>()
+    let log_lines = lines.iter().map(|line| format!("\n{}", String::from_utf8_lossy(&line.line)));
+    error + &log_lines.collect::<String>()
 }
 
 #[cfg(test)]

@@ -62,8 +62,8 @@ impl Drop for DevDir {
     }
 }
 
-/// Returns the user's runtime directory if they own it, or else `/tmp`. Another owner could replace
-/// our directory.
+/// Returns `XDG_RUNTIME_DIR` if the current user owns it, and `/tmp` otherwise. If another user
+/// owned it, that user could replace the directory that we create in it.
 fn parent() -> PathBuf {
     let own = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     own.filter(|path| path.is_absolute() && is_ours(path)).unwrap_or_else(|| "/tmp".into())

@@ -7,8 +7,8 @@ use crate::host::Host;
 
 const WHAT: &str = "cluster";
 
-/// Returns the warnings from `coffer status`. Returns nothing if the node is not in a cluster, or
-/// if no daemon responds, which the socket check reports.
+/// Converts the warnings from `coffer status` into findings. Returns no findings if the node is not
+/// in a cluster, or if the daemon does not respond (the socket check already reports that).
 pub(super) async fn check(host: &Host) -> Vec<Finding> {
     let Ok(client) = Client::connect(host).await else { return Vec::new() };
     client.status().await.map_or_else(|_| Vec::new(), |status| judge(&status))

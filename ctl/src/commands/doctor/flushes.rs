@@ -17,7 +17,7 @@ use crate::out;
 
 /// The number of flushes to time.
 const FLUSHES: usize = 20;
-/// The bytes written per flush, matching the log's smallest batch.
+/// The number of bytes written before each flush. It matches the Raft log's smallest write.
 const FLUSH_BYTES: usize = 4_096;
 /// The time limit for the whole measurement.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const FAILED: &str = "failed ";
 /// The median and maximum flush latency. Both are `FLUSH_TIMEOUT` if no flush completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FlushLatency {
-    pub(super) half: Duration,
+    pub(super) median: Duration,
     pub(super) longest: Duration,
 }
 
@@ -37,10 +37,10 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest(state_dir));
     let mut timing =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    let (lines, said) = mpsc::channel();
+    let (lines, receiver) = mpsc::channel();
     if let Some(output) = timing.stdout.take() {
         thread::spawn(move || {
-            // Sending fails once the receiver has timed out.
+            // This loop ends when the receiver times out and is dropped, because `send` then fails.
             BufReader::new(output)
                 .lines()
                 .map_while(Result::ok)
@@ -51,7 +51,7 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     let mut took = Vec::new();
     let is_over = loop {
         let left = late.saturating_duration_since(Instant::now());
-        match said.recv_timeout(left) {
+        match receiver.recv_timeout(left) {
             Ok(line) => took.push(parse(&line)?),
             Err(mpsc::RecvTimeoutError::Timeout) => break false,
             Err(mpsc::RecvTimeoutError::Disconnected) => break true,
@@ -68,8 +68,8 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
 
 fn summarize(mut took: Vec<Duration>) -> FlushLatency {
     took.sort_unstable();
-    let half = took.get(took.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
-    FlushLatency { half, longest: took.last().copied().unwrap_or(FLUSH_TIMEOUT) }
+    let median = took.get(took.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
+    FlushLatency { median, longest: took.last().copied().unwrap_or(FLUSH_TIMEOUT) }
 }
 
 fn parse(line: &str) -> io::Result<Duration> {
@@ -86,7 +86,8 @@ pub(super) fn time(directory: &Path) -> io::Result<()> {
             let start = Instant::now();
             rustix::io::write(&file, &[0; FLUSH_BYTES])?;
             rustix::fs::fdatasync(&file)?;
-            // The parent may have timed out.
+            // Stop if the write fails, which means that the parent has timed out and closed the
+            // pipe.
             out::line(start.elapsed().as_nanos()).map_err(|_| Errno::PIPE)?;
         }
         Ok(())
@@ -115,12 +116,13 @@ mod tests {
     #[test]
     fn reports_median_and_maximum_latency() {
         let ms = Duration::from_millis;
-        let half_and_longest = |took: &[u64]| {
-            let FlushLatency { half, longest } = summarize(took.iter().copied().map(ms).collect());
-            (half, longest)
+        let median_and_longest = |took: &[u64]| {
+            let FlushLatency { median, longest } =
+                summarize(took.iter().copied().map(ms).collect());
+            (median, longest)
         };
-        assert_eq!(half_and_longest(&[9, 1, 2]), (ms(2), ms(9)));
-        assert_eq!(half_and_longest(&[]), (FLUSH_TIMEOUT, FLUSH_TIMEOUT));
+        assert_eq!(median_and_longest(&[9, 1, 2]), (ms(2), ms(9)));
+        assert_eq!(median_and_longest(&[]), (FLUSH_TIMEOUT, FLUSH_TIMEOUT));
         assert_eq!(parse("1500").unwrap(), Duration::from_nanos(1_500));
         assert_eq!(parse("failed 13").unwrap_err().kind(), io::ErrorKind::PermissionDenied);
         parse("").unwrap_err();

@@ -10,9 +10,10 @@ use super::probe::{FileInfo, Limit, PortStatus, ProbeError};
 
 /// The oldest supported kernel.
 const KERNEL_OLDEST: (u32, u32) = (5, 10);
-/// The first kernel that resends FUSE requests. This is only advice: the daemon probes for it.
+/// The first kernel version that can resend FUSE requests. It is used only for this report; the
+/// daemon detects the feature at run time.
 const KERNEL_RESENDS: (u32, u32) = (6, 9);
-/// The most memory that the daemon locks for keys and delivered values.
+/// The maximum amount of memory that the daemon locks for keys and for values delivered to tasks.
 const LOCKED_BYTES: u64 = 64 << 20;
 /// Enough file descriptors for node connections, socket connections and files.
 const DESCRIPTORS: u64 = 16_384;
@@ -25,7 +26,7 @@ const CLOCK_MIN_SECS: i64 = 1_735_689_600;
 const FLUSH_SLOW: Duration = Duration::from_millis(20);
 const FLUSH_BAD: Duration = Duration::from_millis(500);
 
-const OTHER_PORT: &str = "start cofferd with another port, as in --listen-addr 0.0.0.0:2378";
+const OTHER_PORT: &str = "start cofferd with another port, such as --listen-addr 0.0.0.0:2378";
 
 /// Parses the major and minor version from a kernel release.
 fn version(release: &str) -> Option<(u32, u32)> {
@@ -187,7 +188,7 @@ pub(super) fn space(free: Result<u64, ProbeError>) -> Finding {
         Ok(free) if free < SPACE_RESERVE => Finding::bad(
             what,
             format!(
-                "{} MiB free: below {} MiB writes are refused",
+                "{} MiB free: writes are refused below {} MiB",
                 free >> 20,
                 SPACE_RESERVE >> 20
             ),
@@ -224,7 +225,7 @@ pub(super) fn file_system(kind: Option<&str>) -> Finding {
 pub(super) fn flush(took: Result<FlushLatency, ProbeError>) -> Finding {
     let (what, hint) =
         ("flush", "every write waits for a flush; use a dedicated disk, ideally an SSD");
-    let FlushLatency { half, longest } = match took {
+    let FlushLatency { median, longest } = match took {
         Err(why) => return unchecked(what, why),
         Ok(took) => took,
     };
@@ -238,10 +239,10 @@ pub(super) fn flush(took: Result<FlushLatency, ProbeError>) -> Finding {
             "check dmesg for disk errors; cofferd will also block on this disk",
         );
     }
-    let found = format!("median latency {half:.1?}, maximum {longest:.1?}");
-    if half >= FLUSH_BAD {
+    let found = format!("median latency {median:.1?}, maximum {longest:.1?}");
+    if median >= FLUSH_BAD {
         Finding::bad(what, found, hint)
-    } else if half >= FLUSH_SLOW {
+    } else if median >= FLUSH_SLOW {
         Finding::poor(what, found, hint)
     } else {
         Finding::fine(what, found)
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn grades_clock_sync_and_plausibility() {
+    fn unsynchronized_or_implausible_clock_is_reported() {
         let now = CLOCK_MIN_SECS + 1;
         assert_finding(clock((Some(true), now)), Grade::Fine, "synchronized");
         assert_finding(clock((Some(false), now)), Grade::Poor, "not synchronized");
@@ -429,7 +430,7 @@ mod tests {
         }
         let took = |ms| {
             let took = Duration::from_millis(ms);
-            Ok(FlushLatency { half: took, longest: took })
+            Ok(FlushLatency { median: took, longest: took })
         };
         assert_finding(flush(took(1)), Grade::Fine, "1.0ms");
         assert_finding(flush(took(30)), Grade::Poor, "30.0ms");

@@ -1,4 +1,4 @@
-//! Probes of the kernel and file system. They only gather facts and leave nothing behind.
+//! Probes of the kernel and file system. They only gather information and make no lasting changes.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
@@ -50,7 +50,8 @@ pub(super) fn fuse() -> Result<(), ProbeError> {
     Ok(())
 }
 
-/// Returns the user namespace limit, or 0 if another setting forbids them. Returns `None` for root.
+/// Returns the maximum number of user namespaces, or 0 if another sysctl forbids creating them.
+/// Returns `None` when running as root.
 pub(super) fn user_namespaces() -> Option<u64> {
     if rustix::process::geteuid().is_root() {
         return None;
@@ -144,9 +145,10 @@ pub(super) enum PortStatus {
     Daemon(u32),
     /// In use by another program.
     OtherProcess(u32, String),
-    /// In use while `cofferd` is running, but this user cannot see which process owns it.
+    /// The port is in use and `cofferd` is running, but this user cannot see which process owns the
+    /// port.
     MaybeDaemon(u32),
-    /// In use, and no `cofferd` is visible to this user.
+    /// The port is in use, and this user cannot see any `cofferd` process.
     Taken,
     NoSuchAddress(String),
 }

@@ -34,7 +34,7 @@ enum EntryError {
     Failed(String),
 }
 
-/// Imports each file independently.
+/// Imports each file in the directory. A file that fails does not stop the others.
 pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Result<(), Failure> {
     let shown = path.display().to_string();
     let unreadable = |error: io::Error| {
@@ -61,16 +61,16 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
             }
         };
         let value = Plaintext::read(Class::Secret, &source, || Ok(file));
-        let is_echoed = value.as_ref().is_ok_and(Plaintext::is_echoed);
-        let note = if is_echoed { "it ends with a newline, which was kept" } else { "" };
+        let looks_like_echo = value.as_ref().is_ok_and(Plaintext::looks_like_echo);
+        let note = if looks_like_echo { "it ends with a newline, which was kept" } else { "" };
         let (class, labels, name) = (Class::Secret, Labels::new(), source.clone());
         target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&shown)
 }
 
-/// Returns the sorted entry names. Reads at most one more than the limit, which is enough to detect
-/// an excess.
+/// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
+/// enough to detect that there are too many.
 fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
     let entries = fs::read_dir(path)?.take(IMPORT_MAX + 1);
     let mut names: Vec<OsString> =
@@ -79,8 +79,8 @@ fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Opens a regular file. Follows symlinks that stay inside the directory, since mounted secrets use
-/// them.
+/// Opens a regular file in the directory. Symlinks are followed if they stay inside the directory,
+/// because mounted secret volumes often consist of such links.
 fn open(folder: &File, name: &OsStr) -> Result<File, EntryError> {
     if name.as_encoded_bytes().starts_with(b".") {
         return Err(EntryError::Skipped("a hidden file"));

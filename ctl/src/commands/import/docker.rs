@@ -14,8 +14,8 @@ use crate::out;
 use crate::plaintext::{Plaintext, ReadError};
 use crate::signals::Signals;
 
-/// The maximum number of secrets per service. A batch is held in memory, so this caps usage at
-/// about 50 MB.
+/// The maximum number of secrets that one temporary service mounts. Their values are all held in
+/// memory at once, so this limits memory use to about 50 MB.
 const MOUNTED_MAX: usize = 100;
 
 /// An error that aborts a Docker import.
@@ -86,7 +86,8 @@ async fn read_all(
     target: &mut Target,
 ) -> Result<(), Failure> {
     let node_id = engine.node_id().await?;
-    // Catch Ctrl-C from here on, so that the service is always removed before exiting.
+    // Handle Ctrl-C from here on, so that the temporary service is always removed before this
+    // process exits.
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     if io::stderr().is_terminal() {
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");
@@ -102,7 +103,9 @@ async fn read_all(
         };
         if let Err(error) = service.remove().await {
             let name = service.name();
-            let hint = format!("it is still in the old swarm: docker service rm {name}; {error}");
+            let hint = format!(
+                "cannot remove the temporary service ({error}); run 'docker service rm {name}' in the old swarm"
+            );
             target.fail(format!("service {name}"), hint);
         }
         let taking = take_all(target, some, read.ok_or(DockerError::Interrupted)?);

@@ -5,11 +5,11 @@
 
 use zeroize::Zeroizing;
 
-/// One `NAME=value`.
+/// A variable defined in a `.env` file.
 pub(super) struct Variable {
     pub(super) name: String,
     pub(super) line: usize,
-    /// `None` for a bare `NAME`, which Compose takes from the environment.
+    /// The value, or `None` for a bare `NAME`, whose value Compose would take from the environment.
     pub(super) value: Option<Content>,
 }
 
@@ -133,7 +133,8 @@ fn literal(quoted: &str) -> Content {
     content
 }
 
-/// Decodes a double-quoted value. Unknown escapes keep their backslash.
+/// Decodes a double-quoted value. An unknown escape sequence is kept as is, including its
+/// backslash.
 fn unescaped(quoted: &str) -> Content {
     let mut content = Content::with_capacity(quoted.len());
     let mut rest = quoted;

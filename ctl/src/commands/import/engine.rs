@@ -25,7 +25,8 @@ pub(super) struct SwarmValue {
     pub(super) labels: Labels,
     /// A config's value. Docker never returns the value of a secret.
     pub(super) data: Zeroizing<Vec<u8>>,
-    /// The reason it cannot be imported, if tasks see something other than its stored value.
+    /// Why this object cannot be imported. It is set for templates and driver-backed secrets,
+    /// because tasks see something other than the stored value.
     pub(super) obstacle: Option<&'static str>,
 }
 
@@ -68,15 +69,15 @@ impl Engine {
             .expect("paths are percent-encoded");
         let failed = |reason| EngineError::Http { socket: self.0.clone(), reason };
         let answer = http::send(UnixStream::connect(&self.0), request).await.map_err(failed)?;
-        let said = match answer.text() {
+        let parsed = match answer.text() {
             "" => Ok(Value::Null),
             text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::InvalidResponse),
         };
         if answer.status.is_success() {
-            return said;
+            return parsed;
         }
-        let said = said.unwrap_or_default();
-        let text = said["message"].as_str().unwrap_or(answer.status.as_str()).to_owned();
+        let parsed = parsed.unwrap_or_default();
+        let text = parsed["message"].as_str().unwrap_or(answer.status.as_str()).to_owned();
         Err(EngineError::Refused { status: answer.status, text })
     }
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn listing_keeps_labels_and_flags_unimportable_objects() {
+    fn listed_objects_keep_labels_and_report_import_obstacles() {
         for (spec, data, obstacle) in [
             (json!({"Name": "n", "Labels": {"a": "b"}}), "", ""),
             (json!({"Name": "n", "Labels": {"a": "b"}, "Data": "YSA9IDE="}), "a = 1", ""),

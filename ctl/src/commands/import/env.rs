@@ -29,7 +29,7 @@ enum EnvError {
     #[error("{0} is not text")]
     NotText(String),
     #[error("{file}, {reason}; nothing was imported")]
-    Wrong { file: String, reason: DotenvError },
+    Syntax { file: String, reason: DotenvError },
 }
 
 /// Imports a file's variables. Imports nothing if the file has a syntax error.
@@ -42,7 +42,7 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| EnvError::NotText(file.clone()))?;
     let variables =
-        dotenv::parse(text).map_err(|reason| EnvError::Wrong { file: file.clone(), reason })?;
+        dotenv::parse(text).map_err(|reason| EnvError::Syntax { file: file.clone(), reason })?;
     // If a name appears twice, the last value wins.
     let last: BTreeMap<String, usize> =
         variables.iter().map(|variable| (variable.name.clone(), variable.line)).collect();

@@ -36,11 +36,11 @@ pub(super) enum KvError {
 /// The contents of a KV path.
 pub(super) enum Secret {
     Keys(Vec<Key>),
-    /// The value was deleted or destroyed; holds the reason to report.
+    /// The value was deleted or destroyed. The string says which, for the import report.
     Gone(&'static str),
 }
 
-/// One value of a secret.
+/// One key-value pair in a Vault secret.
 pub(super) struct Key {
     pub(super) name: String,
     pub(super) value: Zeroizing<String>,
@@ -54,7 +54,7 @@ impl Mount {
         format!("/v1/sys/internal/ui/mounts/{}", quoted(path))
     }
 
-    /// Parses the mount description.
+    /// Parses Vault's description of a mount, and checks that the mount is a KV engine.
     pub(super) fn parse(path: &str, answer: &str) -> Result<Self, KvError> {
         let answer: Value = serde_json::from_str(answer).map_err(|_| KvError::InvalidResponse)?;
         let mount = &answer["data"];
@@ -87,7 +87,7 @@ impl Mount {
         format!("/v1/{}{part}/{}", quoted(&self.path), quoted(secret))
     }
 
-    /// Parses a read response, including one for a deleted value.
+    /// Parses the response to a read request. The response may describe a deleted value.
     pub(super) fn secret(&self, answer: &str) -> Option<Secret> {
         let data = json::member(answer, "data")?;
         match self.layout {
@@ -128,9 +128,9 @@ pub(super) fn names(answer: &str) -> Option<Vec<String>> {
 /// Extracts the message from an error response, if there is one.
 pub(super) fn error_message(answer: &str) -> Option<String> {
     let answer: Value = serde_json::from_str(answer).ok()?;
-    let said: Vec<&str> = answer["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
+    let errors: Vec<&str> = answer["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
     // Collapse indented, multi-line messages into one line.
-    let words: Vec<&str> = said.iter().flat_map(|text| text.split_whitespace()).collect();
+    let words: Vec<&str> = errors.iter().flat_map(|text| text.split_whitespace()).collect();
     (!words.is_empty()).then(|| words.join(" "))
 }
 

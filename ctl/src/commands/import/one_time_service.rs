@@ -2,7 +2,7 @@
 //! from its container.
 //!
 //! The values never pass through the container's output, which Docker writes to disk. The container
-//! cannot read them either, because they belong to root and its process is unprivileged.
+//! itself cannot read them, because the files belong to root and its process is unprivileged.
 
 use std::fs::File;
 use std::io;
@@ -24,8 +24,9 @@ use crate::random;
 /// The startup timeout, which allows for pulling the image.
 const START_DEADLINE: Duration = Duration::from_mins(3);
 
-/// How long the task sleeps. It then exits on its own, in case the service could not be removed.
-const SLEEPS_SECS: u32 = 600;
+/// How long the task sleeps before it exits. This ensures that the task stops even if the service
+/// cannot be removed.
+const SLEEP_SECS: u32 = 600;
 
 /// The `nobody` user, which does not own any of the secrets.
 const USER: &str = "65534:65534";
@@ -60,7 +61,7 @@ pub(super) enum ServiceError {
 enum TaskStatus {
     /// Running with this PID.
     Running(u64),
-    /// Still starting, with Docker's name for the state.
+    /// Still starting. The string is Docker's name for the task's state.
     Starting(String),
     /// Stopped, or unable to start without intervention.
     Ended(String),
@@ -76,8 +77,8 @@ impl<'a> OneTimeService<'a> {
         &self.name
     }
 
-    /// Creates the service on this machine. The caller must remove it even if this fails, since
-    /// only the response may have been lost.
+    /// Creates the service on this machine. The caller must remove the service even if this fails,
+    /// because Docker may have created it although the response was lost.
     pub(super) async fn create(&self, image: &str, node_id: &str) -> Result<(), ServiceError> {
         let spec = specification(&self.name, image, node_id, self.secrets);
         self.engine.send(Method::POST, "/services/create", Some(&spec)).await?;
@@ -121,8 +122,9 @@ impl<'a> OneTimeService<'a> {
     }
 }
 
-/// Builds the service spec. Secrets are mounted under their IDs, so that if the PID comes from
-/// another machine, the unrelated local process has no matching files.
+/// Builds the service spec. Each secret's file is named after its ID. If the task's PID turns out
+/// to be from another machine, the unrelated local process with that PID will have no such files,
+/// so no wrong values are imported.
 fn specification(name: &str, image: &str, node_id: &str, secrets: &[SwarmValue]) -> Value {
     let mount = |secret: &SwarmValue| {
         json!({
@@ -136,7 +138,7 @@ fn specification(name: &str, image: &str, node_id: &str, secrets: &[SwarmValue])
         "TaskTemplate": {
             "ContainerSpec": {
                 "Image": image,
-                "Command": ["sleep", SLEEPS_SECS.to_string()],
+                "Command": ["sleep", SLEEP_SECS.to_string()],
                 "User": USER,
                 "CapabilityDrop": ["ALL"],
                 "StopSignal": "SIGKILL",

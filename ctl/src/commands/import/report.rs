@@ -20,17 +20,17 @@ const COLUMNS: &[Column] = &[
 /// The outcome for one value. Totals are printed in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
-    /// Would be created, but this is a dry run.
+    /// The object would have been created, but this is a dry run.
     New,
     Created,
     Rotated,
-    /// Already has this value.
+    /// The object already exists with the same value.
     Same,
-    /// Already exists and was not compared or changed.
+    /// The object already exists, and its value was neither compared nor changed.
     Exists,
-    /// There was no value.
+    /// The source entry had no value to import.
     Skipped,
-    /// There was a value, but it could not be imported.
+    /// The source entry had a value, but importing it failed.
     Failed,
 }
 

@@ -13,9 +13,9 @@ use crate::http::{self, HttpError, HttpResponse};
 /// A server's address and credentials.
 pub(super) struct Server {
     pub(super) address: Address,
-    /// None for plain HTTP.
+    /// The TLS connector, or `None` for plain HTTP.
     pub(super) tls: Option<TlsConnector>,
-    /// Marked as sensitive so that it is never printed.
+    /// The Vault token. The header value is marked as sensitive so that it is never printed.
     pub(super) token: HeaderValue,
     pub(super) namespace: Option<HeaderValue>,
 }

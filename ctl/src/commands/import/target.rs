@@ -33,11 +33,11 @@ pub(super) struct Target {
     format: Format,
     prefix: String,
     labels: Labels,
-    is_dry: bool,
+    is_dry_run: bool,
     rotates: bool,
     /// The names that existed before the import.
     existing: BTreeSet<(Class, Folded)>,
-    /// The names used by this import, and the source of each.
+    /// The names that this import has already used, each mapped to the source entry that used it.
     taken: BTreeMap<(Class, Folded), String>,
     report: Report,
 }
@@ -46,14 +46,14 @@ pub(super) struct Target {
 #[derive(Debug, PartialEq, Eq)]
 enum ImportAction {
     Create,
-    /// Rotate if the daemon finds that the value differs.
+    /// Rotate the existing object, unless the daemon finds that its value is the same.
     Rotate,
     /// Change nothing and report this outcome.
     ReportOnly(Outcome, &'static str),
 }
 
 impl Target {
-    /// Connects and lists the existing objects.
+    /// Connects to the destination cluster and lists its existing objects.
     pub(super) async fn open(
         host: &Host,
         args: &ImportArgs,
@@ -71,7 +71,7 @@ impl Target {
             format,
             prefix: args.prefix.clone(),
             labels: args.labels.iter().cloned().collect(),
-            is_dry: args.dry_run,
+            is_dry_run: args.dry_run,
             rotates: args.rotate,
             existing,
             taken: BTreeMap::new(),
@@ -82,7 +82,7 @@ impl Target {
     /// Returns whether importing this name requires reading its value.
     pub(super) fn needs_value(&self, class: Class, name: &str) -> bool {
         let key = (class, Folded::of(&format!("{}{name}", self.prefix)));
-        match step(self.existing.contains(&key), self.is_dry, self.rotates) {
+        match step(self.existing.contains(&key), self.is_dry_run, self.rotates) {
             ImportAction::Create | ImportAction::Rotate => true,
             ImportAction::ReportOnly(..) => false,
         }
@@ -125,11 +125,11 @@ impl Target {
         value: Plaintext,
         labels: Labels,
     ) -> (Outcome, String) {
-        let is_there = match self.place(class, name, source) {
-            Ok(is_there) => is_there,
+        let exists = match self.place(class, name, source) {
+            Ok(exists) => exists,
             Err(reason) => return (Outcome::Failed, reason),
         };
-        match step(is_there, self.is_dry, self.rotates) {
+        match step(exists, self.is_dry_run, self.rotates) {
             ImportAction::ReportOnly(outcome, detail) => (outcome, detail.to_owned()),
             ImportAction::Create => self.create(class, name, value, labels).await,
             ImportAction::Rotate => self.rotate(class, name, value).await,
@@ -143,9 +143,9 @@ impl Target {
         if let Some(other) = self.taken.get(&key) {
             return Err(format!("this name is already used by {other}"));
         }
-        let is_there = self.existing.contains(&key);
+        let exists = self.existing.contains(&key);
         self.taken.insert(key, source.to_owned());
-        Ok(is_there)
+        Ok(exists)
     }
 
     async fn create(
@@ -156,9 +156,9 @@ impl Target {
         mut labels: Labels,
     ) -> (Outcome, String) {
         labels.extend(self.labels.clone());
-        let traits = CreateOptions { labels, ..CreateOptions::default() };
+        let options = CreateOptions { labels, ..CreateOptions::default() };
         let values = vec![(name.to_owned(), value)];
-        match self.client.create_secrets(class, values, &traits).await {
+        match self.client.create_secrets(class, values, &options).await {
             Ok(_) => (Outcome::Created, String::new()),
             Err(error) => refused(&error),
         }
@@ -177,13 +177,14 @@ impl Target {
         }
     }
 
-    /// Prints the report. Fails if any value failed, or if there was nothing to import.
+    /// Prints the report. Returns an error if any value could not be imported, or if there was
+    /// nothing to import.
     pub(super) fn finish(self, place: &str) -> Result<(), Failure> {
         if self.report.is_empty() {
             return Err(Failure::new(format_args!("there is nothing to import in {place}")));
         }
         self.report.print(&self.format)?;
-        if self.is_dry && self.format == Format::Table {
+        if self.is_dry_run && self.format == Format::Table {
             out::line("This was a dry run: nothing was changed.")?;
         }
         match self.report.failures() {
@@ -196,8 +197,8 @@ impl Target {
     }
 }
 
-fn step(is_there: bool, is_dry: bool, rotates: bool) -> ImportAction {
-    match (is_there, is_dry, rotates) {
+fn step(exists: bool, is_dry_run: bool, rotates: bool) -> ImportAction {
+    match (exists, is_dry_run, rotates) {
         (false, false, _) => ImportAction::Create,
         (false, true, _) => ImportAction::ReportOnly(Outcome::New, ""),
         (true, false, true) => ImportAction::Rotate,
@@ -219,25 +220,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn action_depends_on_dry_run_and_rotate() {
-        for (is_there, is_dry, rotates, expected) in [
+    fn import_action_depends_on_dry_run_and_rotate_flags() {
+        for (exists, is_dry_run, rotates, expected) in [
             (false, false, false, ImportAction::Create),
             (false, false, true, ImportAction::Create),
             (true, false, true, ImportAction::Rotate),
         ] {
-            assert_eq!(step(is_there, is_dry, rotates), expected, "{is_there} {is_dry} {rotates}");
+            assert_eq!(
+                step(exists, is_dry_run, rotates),
+                expected,
+                "{exists} {is_dry_run} {rotates}"
+            );
         }
-        for (is_there, is_dry, rotates, expected) in [
+        for (exists, is_dry_run, rotates, expected) in [
             (false, true, false, Outcome::New),
             (false, true, true, Outcome::New),
             (true, false, false, Outcome::Exists),
             (true, true, false, Outcome::Exists),
             (true, true, true, Outcome::Exists),
         ] {
-            let step = step(is_there, is_dry, rotates);
+            let step = step(exists, is_dry_run, rotates);
             let is_reported =
                 matches!(step, ImportAction::ReportOnly(outcome, _) if outcome == expected);
-            assert!(is_reported, "{is_there} {is_dry} {rotates}: {step:?}");
+            assert!(is_reported, "{exists} {is_dry_run} {rotates}: {step:?}");
         }
     }
 }

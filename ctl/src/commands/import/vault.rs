@@ -79,7 +79,8 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
         match read(&server, &mount, &path).await {
             Ok(Some(Secret::Keys(keys))) => take(&mut target, &path, keys).await,
             Ok(Some(Secret::Gone(reason))) => target.skip(path, reason),
-            // The requested path may be only a directory.
+            // A missing secret is not an error, because the requested path may name only a
+            // directory.
             Ok(None) => {}
             Err(error) => target.fail(path, error.to_string()),
         }
@@ -88,7 +89,8 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
     target.finish(&format!("{path}/{typed} (the path is relative to the mount)"))
 }
 
-/// Returns the starting paths, since `typed` can name both a secret and a directory.
+/// Returns the paths to visit first. There can be two, because in Vault the same path can name both
+/// a secret and a directory.
 fn first_paths(typed: &str) -> Vec<String> {
     let path = typed.trim_matches('/');
     match path {

@@ -1,6 +1,7 @@
 //! OIDC login using the authorization code flow with PKCE (RFC 7636) and a loopback redirect (RFC
-//! 8252). Flows that finish at a server can be phished into giving the token to whoever sent the
-//! link. This flow finishes on the machine that started it.
+//! 8252). With a flow that finishes on a server, an attacker can send the user a login link and
+//! receive the resulting token. This flow is safe from that attack, because it finishes on the
+//! machine that started it.
 
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
@@ -100,8 +101,8 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
     let answer = web::send(&url, tls, Request::builder(), String::new()).await?;
     let endpoint = |field| {
-        let said = jwt::discovered(answer.text().as_bytes(), issuer, field);
-        HttpsUrl::parse(&said.map_err(|error| WebError::at(&url, error))?)
+        let reported = jwt::discovered(answer.text().as_bytes(), issuer, field);
+        HttpsUrl::parse(&reported.map_err(|error| WebError::at(&url, error))?)
             .map_err(|error| WebError::at(&url, format_args!("{field}: {error}")))
     };
     let all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
@@ -112,8 +113,8 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     })
 }
 
-/// Prints the URL and tries to open it. Skips `xdg-open` without a desktop, where it would start a
-/// text browser in this terminal.
+/// Prints the URL and tries to open it in a browser. If there is no graphical desktop, `xdg-open`
+/// is skipped, because it would start a text browser in this terminal.
 fn open(url: &str) {
     out::error_line(format_args!("Log in with a browser on this machine:\n\n    {url}\n"));
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some());
@@ -125,8 +126,8 @@ fn open(url: &str) {
     }
 }
 
-/// Returns the query of the first request with the expected `state`. Other requests are ignored,
-/// since any web page or local user can send them.
+/// Waits for the browser's redirect and returns its query string. Requests without the expected
+/// `state` are ignored, since any web page or local user can send them.
 async fn wait_for_redirect(listener: &TcpListener, state: &str) -> io::Result<String> {
     let accepted = stream::repeat(()).then(|()| listener.accept());
     let answered = accepted.map(async |accepted| match accepted {
@@ -143,8 +144,8 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
     let first = lines.next_line().await.ok()??;
     while !lines.next_line().await.ok()??.is_empty() {}
     let query = first.strip_prefix("GET /callback?").and_then(|rest| rest.split(' ').next());
-    let query =
-        query.filter(|query| web::form_field(query, "state").is_some_and(|said| said == state));
+    let query = query
+        .filter(|query| web::form_field(query, "state").is_some_and(|reported| reported == state));
     let (status, text) = match query {
         Some(_) => ("200 OK", "You can close this page and return to your terminal.\n"),
         None => ("404 Not Found", "This is not the login that coffer is waiting for.\n"),
@@ -157,13 +158,13 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
 }
 
 fn code_of(query: &str, issuer: &str, sends_issuer: bool) -> Result<String, BrowserError> {
-    if web::form_field(query, "iss").map_or(sends_issuer, |said| said != issuer) {
+    if web::form_field(query, "iss").map_or(sends_issuer, |reported| reported != issuer) {
         return Err(BrowserError::OtherIssuer);
     }
     web::form_field(query, "code").ok_or_else(|| {
-        let said = ["error", "error_description"].map(|name| web::form_field(query, name));
-        let said: Vec<_> = said.iter().flatten().map(|text| jwt::quoted(text)).collect();
-        BrowserError::Refused(said.join(" "))
+        let reported = ["error", "error_description"].map(|name| web::form_field(query, name));
+        let reported: Vec<_> = reported.iter().flatten().map(|text| jwt::quoted(text)).collect();
+        BrowserError::Refused(reported.join(" "))
     })
 }
 

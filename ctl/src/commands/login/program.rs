@@ -1,5 +1,5 @@
-//! Finds the JWT or token for a job or program. Neither is accepted as an argument, because other
-//! users can read those.
+//! Finds the JWT or token that a CI job or program logs in with. Neither is accepted on the command
+//! line, because other users can see a process's arguments.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -93,7 +93,7 @@ impl Credential {
     /// Builds the login request for this credential.
     pub(super) async fn request(
         &self,
-        entrance: &LoginClient<'_>,
+        login_client: &LoginClient<'_>,
     ) -> Result<LoginRequest, Failure> {
         let jwt = match self {
             Self::Token(token) => {
@@ -104,7 +104,8 @@ impl Credential {
             }
             Self::Jwt(jwt) => jwt.to_string(),
             Self::GitHub { url, bearer } => {
-                fetch_github_jwt(url, bearer, &coffer_pki::login::audience(&entrance.root)).await?
+                fetch_github_jwt(url, bearer, &coffer_pki::login::audience(&login_client.root))
+                    .await?
             }
         };
         Ok(LoginRequest { jwt, ..LoginRequest::default() })

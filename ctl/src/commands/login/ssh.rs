@@ -49,7 +49,7 @@ pub(super) fn existing(file: &Path) -> Result<PathBuf, SignError> {
     found.map_err(|error| SignError::Missing { file: file.to_owned(), reason: os_error(&error) })
 }
 
-/// Returns the agent's first supported public key, formatted as a key file line.
+/// Returns the first supported public key in the SSH agent, in the format of a `.pub` file.
 pub(super) fn first_in_agent() -> Option<String> {
     let listed = Command::new("ssh-add").arg("-L").stdin(Stdio::null()).output().ok()?;
     first_usable(&String::from_utf8_lossy(&listed.stdout))
@@ -71,8 +71,8 @@ pub(super) fn sign(key: &Path, message: &[u8]) -> Result<String, SignError> {
     let failed = |error: io::Error| SignError::Program(os_error(&error));
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", SSH_NAMESPACE, "-f"]).arg(key);
-    // With piped input, `ssh-keygen` would use a graphical askpass program, which many desktops
-    // lack.
+    // Make `ssh-keygen` prompt on the terminal. Because its input is a pipe, it would otherwise use
+    // a graphical askpass program, which many desktops lack.
     if io::stderr().is_terminal() && std::env::var_os(ASKPASS).is_none() {
         command.env(ASKPASS, "never");
     }

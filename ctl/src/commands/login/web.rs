@@ -47,11 +47,11 @@ pub(super) async fn send(
     if answer.status.is_success() {
         return Ok(answer);
     }
-    let said = ["error", "error_description"].map(|name| field(url, &answer, name));
-    let said: Vec<_> = said.iter().flatten().map(|text| quoted(text)).collect();
+    let details = ["error", "error_description"].map(|name| field(url, &answer, name));
+    let details: Vec<_> = details.iter().flatten().map(|text| quoted(text)).collect();
     Err(WebError::at(
         url,
-        format!("the server returned {} {}", answer.status, said.join(" ")).trim_end(),
+        format!("the server returned {} {}", answer.status, details.join(" ")).trim_end(),
     ))
 }
 

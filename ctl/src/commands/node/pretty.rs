@@ -1,4 +1,4 @@
-//! `coffer node inspect --pretty`, using Docker's labels where they exist.
+//! `coffer node inspect --pretty`. Fields that Docker also shows have the same names as in Docker.
 
 use coffer_proto::v1::Node;
 use coffer_service_spec::objects::node_message;
@@ -53,8 +53,8 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
     .concat()
 }
 
-/// Returns the kinds of task that a node can run. Empty until the node has reported its
-/// description.
+/// Describes the kinds of tasks that a node can run. Returns an empty string if the node has not
+/// reported its platform yet.
 fn runs(node: &Node) -> &'static str {
     match (node.is_engine, node.runs_images) {
         _ if node.os.is_empty() => "",
@@ -76,7 +76,7 @@ fn certificate(end: u64, now_ns: i64) -> String {
     }
 }
 
-/// Renders a section, omitting empty fields. An empty section has no heading either.
+/// Renders a section, omitting empty fields. If all fields are empty, the heading is omitted too.
 fn lines(heading: &str, all: &[(&str, &str)]) -> String {
     let margin = if heading.is_empty() { "" } else { " " };
     let known = all.iter().filter(|(_, found)| !found.is_empty());

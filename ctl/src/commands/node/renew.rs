@@ -22,13 +22,13 @@ enum RenewError {
     #[error("node {0} is down; it will renew its certificate when it returns")]
     Down(String),
     #[error(
-        "node {0} did not renew its certificate within {secs} s; the request stays pending. Check the log of its daemon",
+        "node {0} did not renew its certificate within {secs} s; the request stays pending. Check cofferd's log on that node",
         secs = RENEWAL_TIMEOUT.as_secs()
     )]
     Timeout(String),
 }
 
-/// Renews the nodes one at a time, then reports those that did not renew.
+/// Renews the nodes' certificates one at a time, and then reports any nodes that did not renew.
 pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
@@ -51,7 +51,8 @@ pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> R
     exit::all(errors)
 }
 
-/// Polls a node until it has renewed, is down or times out, and returns its record.
+/// Polls a node until it has renewed its certificate, it is down, or the timeout expires. Returns
+/// the node's latest record.
 async fn wait(client: &Client, id: &str) -> Result<Node, CallError> {
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     loop {

@@ -18,7 +18,7 @@ use crate::progress::ProgressLine;
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const STEPS: u64 = 3;
 
-/// The step that a rotation is in.
+/// The current step of a root CA rotation, as shown to the user.
 struct RotationStep {
     number: u64,
     title: &'static str,
@@ -77,7 +77,8 @@ pub(super) async fn watch(
         };
         last = Some(rotation);
     }
-    // After a compromise, the rotation may end without the nodes that it was waiting for.
+    // Report all nodes as rotated, except after `--compromised`, which can finish before every node
+    // has the new root.
     if let Some(rotation) = last.as_ref().filter(|rotation| !rotation.is_compromised) {
         out::line(counters(rotation.nodes, rotation.nodes, rotation.nodes))?;
     }
@@ -126,7 +127,7 @@ fn digest_line(rotation: &RootRotation) -> String {
 }
 
 /// Returns how many nodes have a certificate from the desired root, and how many trust that root.
-/// The daemon's own counters refer to the current phase, so they start over in each one.
+/// The daemon's counters cannot be shown directly, because they restart in each phase.
 fn rotated_nodes(rotation: &RootRotation) -> (u64, u64) {
     match rotation.phase() {
         RootPhase::Prepared => (0, 0),
@@ -136,7 +137,7 @@ fn rotated_nodes(rotation: &RootRotation) -> (u64, u64) {
     }
 }
 
-/// Formats the two counters in Docker's words.
+/// Formats the two progress counters, using the same wording as Docker.
 fn counters(certified: u64, trusting: u64, nodes: u64) -> String {
     format!(
         "  rotated TLS certificates: {certified}/{nodes} nodes\n  \
@@ -151,7 +152,7 @@ fn waiting_for(rotation: &RootRotation) -> Option<String> {
 
 fn stall_advice(rotation: &RootRotation) -> Option<String> {
     Some(format!(
-        "still {}. Check the cofferd log there. If a node is gone for good, remove it with \
+        "still {}. Check cofferd's log on those nodes. If a node is gone for good, remove it with \
          'coffer node rm --force'",
         waiting_for(rotation)?
     ))
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_only_rise_during_a_healthy_rotation() {
+    fn progress_counters_never_decrease_during_normal_rotation() {
         for (phase, certified, trusting, expected) in [
             (RootPhase::Prepared, 4, 4, (0, 0)),
             (RootPhase::Trusting, 4, 1, (0, 1)),

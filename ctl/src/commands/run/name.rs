@@ -1,5 +1,5 @@
-//! Picks a service name for `coffer run` that the caller is allowed to use, such as `shop-run-...`
-//! for a developer on `shop-*`.
+//! Picks a service name for `coffer run` that the caller is allowed to use. For example, a user
+//! with the developer role on `shop-*` gets `shop-run-...`.
 
 use coffer_core::access::{Kind, Names, Role, Verb};
 use coffer_core::name::ServiceName;

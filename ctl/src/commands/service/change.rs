@@ -20,7 +20,8 @@ use crate::grant::{self, GrantRequest};
 use crate::host::Host;
 use crate::{out, random};
 
-/// Creates a service and prints its ID. Waits for it to converge unless detached.
+/// Creates a service and prints its ID. Waits for the service to converge unless `--detach` was
+/// passed.
 pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(), Failure> {
     refuse_duplicates(&args.secrets, &args.configs)?;
     let mode = args.mode.unwrap_or_default();
@@ -44,7 +45,8 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     task.set_start(start)?;
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
-        // As in Docker, a job's replica count defaults to its maximum concurrency.
+        // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1
+        // otherwise.
         replicas: if mode.is_global() {
             0
         } else {
@@ -79,7 +81,7 @@ fn reject_global_replicas(is_global: bool, typed: &SettingArgs) -> Result<(), Se
     Ok(())
 }
 
-/// Rejects duplicate target files before contacting the daemon.
+/// Rejects secrets or configs that would be mounted at the same target. This check needs no daemon.
 pub(crate) fn refuse_duplicates(
     secrets: &[GrantRequest],
     configs: &[GrantRequest],
@@ -105,12 +107,12 @@ pub(crate) async fn grant_files(
     Ok(())
 }
 
-/// Waits for a service to converge unless detached.
+/// Waits for a service to converge, unless `--detach` was passed.
 pub(crate) async fn wait(client: &Client, how: WaitArgs, id: &str) -> Result<(), Failure> {
     if how.detach { Ok(()) } else { converge::wait(client, id, how.quiet).await }
 }
 
-/// Updates a service, prints its reference and waits for its tasks to be replaced.
+/// Updates a service, prints its name or ID, and waits for its tasks to be replaced.
 pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(), Failure> {
     if args.rollback {
         return rollback(host, args.wait, &args.reference).await;
@@ -123,7 +125,8 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
-    // An explicit `--secret-update` is applied later and overrides this.
+    // If a secret is passed in an environment variable, default to restarting the task on rotation.
+    // An explicit `--secret-update` is applied later and overrides this default.
     task.settle_follow(Follow::Restart);
     let (wait_args, reference) = (args.wait, args.reference.clone());
     edit(&mut spec, args)?;
@@ -248,8 +251,8 @@ pub(crate) async fn grant_registry(
     Ok(())
 }
 
-/// Looks up an object by its exact name, ignoring case. Rejects the ID prefix matches that the
-/// server also returns.
+/// Looks up a secret or config by its full name, ignoring case. The daemon also matches ID
+/// prefixes, but such a match is treated as not found.
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
         Ok(found) if found.spec().name.eq_ignore_ascii_case(name) => Ok(found),

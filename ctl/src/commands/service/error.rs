@@ -17,9 +17,9 @@ pub(crate) enum ServiceError {
         "no task of {0} is stopping: remove, scale or update the service first. For a removed service, use the ID shown by 'coffer status'"
     )]
     NotStopping(String),
-    #[error("Docker Engines always wait for the stop period: run 'docker kill' on {}", .0.join(", "))]
+    #[error("cannot kill tasks on Docker Engine nodes before their grace period ends; run 'docker kill' on {}", .0.join(", "))]
     OnEngines(Vec<String>),
-    /// The message matches Docker Swarm's.
+    /// An update or rollback was paused. The message matches Docker Swarm's.
     #[error("service {0} paused: {1}")]
     Paused(&'static str, String),
 }

@@ -47,8 +47,8 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     lines.collect()
 }
 
-/// Formats a grant, including its version unless that is `current`, and its environment variable if
-/// it has one.
+/// Formats a service's secret or config. Includes the version unless it is `current`, and the
+/// environment variable if there is one.
 fn file_text(grant: &Grant) -> String {
     let name = match grant.version.to_string().as_str() {
         "current" => grant.name.to_string(),

@@ -1,5 +1,6 @@
-//! `coffer stack deploy`. Reads and validates everything first, and then applies values before
-//! services. If a change is rejected, the earlier ones are rolled back.
+//! `coffer stack deploy`. It reads and validates everything first, then updates the secrets and
+//! configs, and finally the services. If the cluster rejects a change, the earlier changes are
+//! rolled back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,8 +65,8 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         Ok(ids) => ids,
         Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, done, failure)).await),
     };
-    // Prune last, because removals cannot be undone. A failed wait is not rolled back, so that
-    // `--detach` does not affect the result.
+    // Prune last, because removals cannot be undone. If a service fails to converge, the deployment
+    // is not rolled back, so that the result is the same with and without `--detach`.
     let rest = async {
         prune(&client, &args, &kept, &values).await?;
         for id in ids.iter().filter(|_| !args.detach) {
@@ -76,7 +77,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
 }
 
-/// Rejects a service that is invalid regardless of the cluster's state.
+/// Validates a service's spec locally, using placeholder IDs for its secrets and configs.
 fn validate_service(service: &StackService) -> Result<(), Failure> {
     let mut spec = service.spec.clone();
     let any = ObjectId::from_entropy([0; 17]);
@@ -157,7 +158,7 @@ struct PlannedValue {
     found: Option<v1::Value>,
 }
 
-/// Reads all values, before anything is changed.
+/// Reads the value of each secret or config. This is done before the cluster is changed.
 fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue>, Failure> {
     let read = |mut value: StackValue| {
         let plaintext = match &mut value.source {
@@ -216,7 +217,8 @@ async fn look_up(
     Ok(found)
 }
 
-/// Creates missing objects, and rotates all changed values together.
+/// Creates the secrets or configs that do not exist yet, and then rotates the ones whose values
+/// have changed.
 async fn apply_values(
     client: &Client,
     class: Class,
@@ -246,11 +248,11 @@ async fn apply_values(
                 out::progress(format_args!("Creating {class} {name}"))?;
                 let driver =
                     if let Source::Driver(driver) = source { driver } else { String::new() };
-                let traits =
+                let options =
                     CreateOptions { labels, template_driver, driver, ..CreateOptions::default() };
                 let value = plaintext.unwrap_or_else(Plaintext::none);
                 let ids =
-                    client.create_secrets(class, vec![(name.clone(), value)], &traits).await?;
+                    client.create_secrets(class, vec![(name.clone(), value)], &options).await?;
                 done.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
             }
         }
@@ -286,7 +288,7 @@ async fn rotate(
 fn batches(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
     let (mut batches, mut room) = (Vec::<Vec<_>>::new(), 0);
     for (name, value) in values {
-        // Allow for the name and the encoding overhead.
+        // Estimate the encoded size: the value, the name, and a margin for protobuf overhead.
         let bytes = value.size_bytes() + name.len() + 64;
         match batches.last_mut() {
             Some(part) if bytes <= room => part.push((name, value)),
@@ -361,7 +363,8 @@ async fn prune_services(
     Ok(())
 }
 
-/// Removes values that are neither in the Compose files nor used by a service.
+/// Removes the stack's secrets or configs that are neither in the Compose files nor used by a
+/// service.
 async fn prune_values(
     client: &Client,
     class: Class,

@@ -1,7 +1,7 @@
 //! Tracks a deploy's changes and rolls them back if a later one is rejected.
 //!
-//! Only confirmed changes are recorded. An object is rolled back only if it is still as the deploy
-//! left it, since another client may have changed it.
+//! Only changes that the cluster has acknowledged are recorded. An object is not rolled back if
+//! another client has modified it in the meantime.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;
@@ -10,7 +10,7 @@ use coffer_service_spec::Service;
 use crate::client::{CallError, Client, Labels, MetadataChange, RejectionKind};
 use crate::exit::Failure;
 
-/// One change that the cluster confirmed.
+/// A change that the cluster has acknowledged during a deployment.
 pub(super) enum AppliedChange {
     CreatedValue {
         class: Class,
@@ -31,7 +31,7 @@ pub(super) enum AppliedChange {
     UpdatedService(Box<Service>),
 }
 
-/// A secret or config with a new version.
+/// A secret or config that was rotated, with its old and new version numbers.
 pub(super) struct RotatedValue {
     pub(super) name: String,
     pub(super) id: String,
@@ -132,8 +132,8 @@ impl AppliedChange {
     }
 }
 
-/// Reactivates the previous versions. The new ones are kept, because a task may have used them for
-/// something persistent.
+/// Reactivates the previous versions. The new versions are not destroyed, because a task may
+/// already depend on one, for example to decrypt data that it has stored.
 async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Result<(), UndoError> {
     let mut versions = Vec::new();
     for RotatedValue { id, before, added, .. } in all {
@@ -147,7 +147,7 @@ async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Res
 
 async fn roll_back(client: &Client, before: &Service) -> Result<(), UndoError> {
     let now = client.inspect_service(&before.id).await?;
-    // The service may have rolled back automatically.
+    // There is nothing to do if the service has already rolled back automatically.
     if now.spec == before.spec {
         return Ok(());
     }

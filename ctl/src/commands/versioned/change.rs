@@ -1,6 +1,6 @@
 //! Subcommands that modify existing objects: `rm`, `activate`, `rollback`, `destroy` and `update`.
 //!
-//! On success, each prints the references that it was given.
+//! On success, each subcommand prints the names or IDs that the user passed.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(super) async fn roll_back(
     Ok(wait::until(&client, class, &versions, goal, timeout).await?)
 }
 
-/// The safety overrides for destroying a version.
+/// Flags that skip the safety checks when destroying a version.
 pub(super) struct DestroyOptions {
     /// Skip the confirmation prompt.
     pub(super) yes: bool,
@@ -107,7 +107,8 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     Ok(out::line(reference)?)
 }
 
-/// Applies removals before additions, so that a key can appear in both.
+/// Returns the updated labels. Removals are applied before additions, so a key can be both removed
+/// and added.
 fn changed(
     class: Class,
     mut labels: Labels,

@@ -15,8 +15,8 @@ pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
     if is_confirmed(host, question) { Ok(()) } else { Err(VersionedError::Cancelled) }
 }
 
-/// Asks a yes-or-no question. The prompt names a remote cluster, in case the user has forgotten
-/// which context is active.
+/// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case
+/// the user has forgotten which context is active.
 pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
     let place = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
     out::prompt(&format!("{place}{question} [y/N] "));

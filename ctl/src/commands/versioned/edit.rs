@@ -23,7 +23,8 @@ use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{environment, out, random};
 
-/// A tmpfs that every Linux system has. Its contents do not survive a reboot.
+/// The preferred directory for the temporary file. It is a tmpfs, so its contents do not survive a
+/// reboot.
 const MEMORY: &str = "/dev/shm";
 
 /// An error from editing a value.
@@ -57,7 +58,8 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let memory = PathBuf::from(MEMORY);
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
-    // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
+    // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
+    // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
@@ -93,12 +95,13 @@ async fn store(
 /// Runs the editor and waits for it to exit.
 fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     let editor = editor(environment::inherited);
-    // Use a shell, because the variable may contain flags or a full command line.
+    // Run the editor through a shell, because `VISUAL` or `EDITOR` may contain flags or a full
+    // command line.
     let line = format!("{editor} \"$@\"");
     let mut command = Command::new("sh");
     command.args(["-c", &line, &editor]);
     if class == Class::Secret {
-        secret::keep_traces_in(&draft.folder, &editor, &mut command);
+        secret::confine_editor_files(&draft.folder, &editor, &mut command);
     }
     match command.arg(&draft.file).status() {
         Ok(status) if status.success() => Ok(()),
@@ -113,8 +116,8 @@ fn editor(variable: impl Fn(&str) -> Option<String>) -> String {
     chosen.find(|line| !line.trim().is_empty()).unwrap_or_else(|| "vi".to_owned())
 }
 
-/// A private temporary file. Unless it is kept, its directory is removed on drop, along with
-/// anything that the editor left there.
+/// A private temporary file for the editor. Unless `keep` is called, its directory is removed on
+/// drop, along with any other files that the editor created there.
 struct Draft {
     folder: PathBuf,
     file: PathBuf,

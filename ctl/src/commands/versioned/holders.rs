@@ -1,5 +1,5 @@
-//! Formats which services hold which versions. Versions are sorted newest first, and services by
-//! name.
+//! Formats the holders of a secret or config, which are the services and volumes that are using
+//! each of its versions. Versions are sorted newest first, and holders by name.
 
 use std::cmp::Reverse;
 
@@ -30,12 +30,14 @@ fn counts(holder: &Holder) -> String {
     words.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the total number of tasks (or a volume's nodes), containers and units.
+/// Returns a holder's total number of tasks, containers and systemd units. A volume has one task
+/// per node.
 pub(super) fn total(holder: &Holder) -> u64 {
     holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
 }
 
-/// Describes a holder that should have another version by now.
+/// Describes a lagging holder, which is one that has not yet received the version that it should
+/// have.
 pub(super) fn lagging_text(
     LaggingHolder { version, holder, reason, .. }: &LaggingHolder,
 ) -> String {
@@ -43,7 +45,7 @@ pub(super) fn lagging_text(
     out::printable(&format!("{holder}{holds}: {reason}"))
 }
 
-/// Describes the running canary, or the last one.
+/// Describes the canary rollout that is in progress, or else the most recent one.
 pub(super) fn canary_text(Canary { version, state, reason, .. }: &Canary) -> String {
     let colon = if reason.is_empty() { "" } else { ": " };
     out::printable(&format!("v{version} {state}{colon}{reason}"))
@@ -116,7 +118,8 @@ pub(super) fn pretty_versions(found: &v1::Value) -> String {
     .concat()
 }
 
-/// Adds any canary, lagging holders and blind spots to an object's JSON.
+/// Adds rollout details to an object's JSON: the canary, the lagging holders, and any "blind spots"
+/// (reasons why the list of holders may be incomplete).
 pub(super) fn add_rollout(object: &mut Value, found: &v1::Value) {
     if let Some(Canary { version, state, reason, ended_at }) = &found.canary {
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));

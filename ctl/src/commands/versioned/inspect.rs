@@ -1,5 +1,5 @@
-//! `inspect`: prints the same fields as Docker Swarm, followed by the versions and their holders.
-//! Configs also include their value.
+//! `secret inspect` and `config inspect`: print the same fields as Docker Swarm, followed by the
+//! versions and the services that use them. For a config, the output also includes its value.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;

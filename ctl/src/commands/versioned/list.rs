@@ -1,5 +1,5 @@
-//! `ls`: lists the objects that pass the daemon's filters, naturally sorted by name. Adds a holders
-//! column to Docker Swarm's.
+//! `secret ls` and `config ls`: list the matching objects by name, in natural sort order. The
+//! columns are the same as in Docker Swarm, except that secrets have an extra `HELD BY` column.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;
@@ -30,7 +30,7 @@ const CONFIG_COLUMNS: &[Column] = &[
     hidden("Labels", "LABELS"),
 ];
 
-/// Lists objects of one class.
+/// Lists the secrets or configs that match the filters.
 pub(super) async fn list(
     host: &Host,
     class: Class,

@@ -1,5 +1,5 @@
-//! Handles the trailing newline that `echo` adds. It would become part of a password, so it is
-//! either trimmed or warned about.
+//! Handles the trailing newline that `echo` adds. The newline would become part of a password, so
+//! the CLI either trims it or prints a warning.
 
 use super::VersionedError;
 use crate::out;
@@ -18,10 +18,10 @@ pub(super) fn trim_or_warn(
             if value.size_bytes() == 0 {
                 return Err(VersionedError::OnlyNewline(name.clone()));
             }
-        } else if value.is_echoed() {
+        } else if value.looks_like_echo() {
             let whose = if is_alone { String::new() } else { format!(" of {name}") };
             out::error_line(format_args!(
-                "the value{whose} ends with a newline: use printf, or --trim-newline"
+                "the value{whose} ends with a newline; if that is unintended, use printf or pass --trim-newline"
             ));
         }
     }

@@ -19,14 +19,14 @@ const STDIN: &str = "-";
 
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
-    // These modes take no files, so every argument is a name.
+    // `--fetch` and `--generate` take no files, so with either flag every argument is a name.
     let sources = if args.fetch || args.content.generate.is_some() {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
         parse_sources(class, &args.typed)?
     };
     if args.if_version.is_some() && sources.len() > 1 {
-        return Err(VersionedError::ExpectedOfMany(class).into());
+        return Err(VersionedError::IfVersionWithSeveral(class).into());
     }
     let mut values = Vec::new();
     for (name, file) in &sources {
@@ -40,8 +40,8 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     if !args.fetch && args.content.generate.is_none() {
         newline::trim_or_warn(&mut values, args.content.trim_newline)?;
     }
-    // Create pending or labeled versions even if the value is unchanged, since `activate` or a
-    // service will look for them.
+    // Create a pending or labeled version even if the value is unchanged, because a later
+    // `activate` command or a service that follows the label expects that version to exist.
     let is_named = !args.activate || !args.label.is_empty();
     let rotation = Rotation {
         is_active: args.activate,

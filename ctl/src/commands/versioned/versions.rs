@@ -33,8 +33,8 @@ pub(super) async fn list(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
     listing(found.versions, &found.holders, clock::now_ns()).print(&format)?;
-    // Print these warnings in every format, because users disable an old password once they see no
-    // holders.
+    // Warn in every output format if the list of holders may be incomplete. Users rely on this list
+    // to decide when it is safe to disable an old password.
     for text in &found.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }

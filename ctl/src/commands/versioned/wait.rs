@@ -1,4 +1,5 @@
-//! Waits for a canary to finish, or for every holder to receive the new version.
+//! Waits for a canary rollout to finish, or for every task, container and systemd unit to receive
+//! the new version.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::progress::ProgressLine;
 
 const CHECK_FIRST: Duration = Duration::from_millis(20);
 const CHECK_MAX: Duration = Duration::from_millis(500);
-/// A wait that ends within this time shows no progress.
-const QUIET_FOR: Duration = Duration::from_secs(1);
+/// How long to wait before showing progress, so that quick rollouts print nothing.
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// The conditions to wait for.
 #[derive(Clone, Copy)]
@@ -42,9 +43,10 @@ pub(super) enum WaitError {
 
 /// The state of one rotation.
 enum Progress {
-    /// The text to show.
+    /// The rotation has finished. Holds the message to print.
     Done(String),
-    /// The text to show, and the error to return on timeout.
+    /// The rotation is still in progress. Holds the progress message, and the error to return if
+    /// the wait times out.
     Waiting(String, WaitError),
 }
 
@@ -67,7 +69,8 @@ pub(super) async fn until(
         loop {
             let progress = match client.inspect_secret(class, name).await {
                 Ok(found) => check_progress(class, &found, *version, goal)?,
-                // The rotation continues through a leader change.
+                // Keep waiting while the managers are unavailable, because a rotation survives a
+                // leader change.
                 Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
                     Progress::Waiting("waiting for the managers".to_owned(), error.into())
                 }
@@ -83,7 +86,7 @@ pub(super) async fn until(
             if start.elapsed() >= timeout {
                 return Err(error);
             }
-            if start.elapsed() >= QUIET_FOR {
+            if start.elapsed() >= PROGRESS_DELAY {
                 display.show(&format!("{name}: {text}")).ok();
             }
             sleep(pause).await;
@@ -105,7 +108,7 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
     };
     match goal.canary {
         true if found.holders.is_empty() => {
-            format!("no task uses it, so the canary tested nothing; {holders}")
+            format!("the canary tested nothing, because no task uses this value; {holders}")
         }
         true => format!("the canary passed; {holders}"),
         false => holders,
@@ -127,7 +130,7 @@ fn check_progress(
                 let trying = found.holders.iter().filter(|holder| holder.version == version);
                 let trying: u64 = trying.map(holders::total).sum();
                 let text = format!(
-                    "watching the canary of v{version} (holders so far: {trying}); it continues after Ctrl-C"
+                    "watching the canary of v{version} (holders so far: {trying}); Ctrl-C does not stop the canary"
                 );
                 Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
             }
@@ -145,7 +148,7 @@ fn check_progress(
     };
     let text = match found.lagging.len() {
         0 | 1 => format!("waiting: {first}"),
-        count => format!("waiting for {count} holders; the first is {first}"),
+        count => format!("waiting for {count} holders, including {first}"),
     };
     let error = WaitError::Lagging { name, version, lagging };
     if found.lagging.iter().any(|one| one.has_failed) {

@@ -1,4 +1,5 @@
-//! Fake services, whose tasks are running immediately and log the stored secrets.
+//! The fake daemon's `Services` API. Tasks are reported as running immediately, and their logs
+//! contain the values of the stored secrets.
 
 use std::pin::Pin;
 
@@ -27,7 +28,7 @@ impl Services for FakeService {
             spec: Some(spec.clone()),
             ..v1::Service::default()
         };
-        self.kept().services.insert(spec.name, service);
+        self.state().services.insert(spec.name, service);
         answer(v1::CreateServiceResponse { id, index: 13 })
     }
 
@@ -35,7 +36,7 @@ impl Services for FakeService {
         &self,
         _: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
-        let services = self.kept().services.values().cloned().collect();
+        let services = self.state().services.values().cloned().collect();
         answer(v1::ListServicesResponse { services, next: String::new(), index: 13 })
     }
 
@@ -100,7 +101,7 @@ impl Services for FakeService {
         let (name, previous) = (spec.name.clone(), before.spec.clone());
         let spec = Some(spec);
         let after = v1::Service { spec, previous, running_tasks, desired_tasks, ..before };
-        self.kept().services.insert(name, after);
+        self.state().services.insert(name, after);
         answer(v1::ChangeResponse { index: 14 })
     }
 
@@ -113,7 +114,7 @@ impl Services for FakeService {
             return Err(Status::failed_precondition("service web does not have a previous spec"));
         };
         let (name, previous) = (spec.name.clone(), before.spec.clone());
-        self.kept().services.insert(name, v1::Service { spec: Some(spec), previous, ..before });
+        self.state().services.insert(name, v1::Service { spec: Some(spec), previous, ..before });
         answer(v1::ChangeResponse { index: 15 })
     }
 
@@ -122,7 +123,7 @@ impl Services for FakeService {
         request: Request<v1::RemoveServiceRequest>,
     ) -> RpcResult<v1::RemoveServiceResponse> {
         let reference = request.into_inner().reference;
-        match self.kept().services.remove(&reference) {
+        match self.state().services.remove(&reference) {
             Some(_) => answer(v1::RemoveServiceResponse { index: 14 }),
             None => Err(Status::not_found(format!("service {reference} not found"))),
         }
@@ -137,8 +138,8 @@ impl Services for FakeService {
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
 
-    /// Logs one line to stderr, and then the first two versions of each secret, each followed by
-    /// the matching `coffer dev` milestone.
+    /// Returns one stderr line, followed by the first two versions of each secret. Each version is
+    /// followed by the marker line that `coffer dev` waits for at that step.
     async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),
@@ -149,14 +150,14 @@ impl Services for FakeService {
             line: line.trim_ascii_end().to_vec(),
         };
         let said: [&[u8]; 2] = [b"(the task waits for a new value)", b"(the task now sleeps)"];
-        let kept = self.kept();
-        let lines: Vec<Vec<u8>> = kept
+        let state = self.state();
+        let lines: Vec<Vec<u8>> = state
             .secrets
             .values()
             .flat_map(|secret| secret.values.values().zip(said))
             .flat_map(|(value, said)| [value.clone(), said.to_vec()])
             .collect();
-        drop(kept);
+        drop(state);
         let chunks = lines.iter().map(|line| chunk(v1::LogStream::Stdout, line));
         let all: Vec<_> =
             std::iter::once(chunk(v1::LogStream::Stderr, b"a complaint")).chain(chunks).collect();
@@ -166,12 +167,12 @@ impl Services for FakeService {
 
 impl FakeService {
     fn service(&self, reference: &str) -> Result<v1::Service, Status> {
-        let kept = self.kept();
-        let is_meant = |service: &&v1::Service| {
+        let state = self.state();
+        let is_match = |service: &&v1::Service| {
             let name = service.spec.as_ref().map(|spec| spec.name.as_str());
             service.id == reference || name == Some(reference)
         };
         let missing = || Status::not_found(format!("service {reference} not found"));
-        kept.services.values().find(is_meant).cloned().ok_or_else(missing)
+        state.services.values().find(is_match).cloned().ok_or_else(missing)
     }
 }

@@ -26,18 +26,18 @@ impl Events for FakeService {
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchStream> {
-        let kept = self.kept();
+        let state = self.state();
         let Some(after) = request.into_inner().after else {
-            return answer(sent(Vec::new(), kept.events_end));
+            return answer(sent(Vec::new(), state.closes_event_stream));
         };
-        let first = kept.events.first().map_or(0, |event| event.index);
+        let first = state.events.first().map_or(0, |event| event.index);
         if after != 0 && after + 1 < first {
             return Err(Status::out_of_range(format!("index {after} is no longer remembered")));
         }
         let is_behind = |event: &&v1::Event| event.index > after;
-        let events = kept.events.iter().filter(is_behind).cloned().collect();
-        let mut answer = Response::new(sent(events, kept.events_end));
-        answer.metadata_mut().insert("coffer-forgotten-until", kept.forgotten_until.into());
+        let events = state.events.iter().filter(is_behind).cloned().collect();
+        let mut answer = Response::new(sent(events, state.closes_event_stream));
+        answer.metadata_mut().insert("coffer-forgotten-until", state.forgotten_until.into());
         Ok(answer)
     }
 }
@@ -47,7 +47,8 @@ impl Audit for FakeService {
     type QueryStream = MessageStream<v1::AuditAnswer>;
 
     async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<Self::QueryStream> {
-        let records = self.kept().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
+        let records =
+            self.state().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
         answer(sent(records.map(|one| v1::AuditAnswer { answer: Some(one) }).collect(), true))
     }
 

@@ -1,4 +1,4 @@
-//! Fake versioned secrets and configs, which share one implementation.
+//! The fake daemon's `Secrets` and `Configs` APIs, which share one implementation.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ pub(crate) struct StoredValue {
     pub(crate) values: BTreeMap<u32, Vec<u8>>,
     /// Maps version labels to version numbers.
     pub(crate) tags: BTreeMap<String, u32>,
-    /// `(version, service, tasks)` entries set by the test.
+    /// The services that use this object, as `(version, service, task count)`. Tests set this
+    /// directly.
     pub(crate) holders: Vec<(u32, String, u64)>,
 }
 
@@ -37,23 +38,23 @@ impl Class {
         }
     }
 
-    fn shelf(self, kept: &mut FakeState) -> &mut BTreeMap<String, StoredValue> {
+    fn objects(self, state: &mut FakeState) -> &mut BTreeMap<String, StoredValue> {
         match self {
-            Self::Secret => &mut kept.secrets,
-            Self::Config => &mut kept.configs,
+            Self::Secret => &mut state.secrets,
+            Self::Config => &mut state.configs,
         }
     }
 
     fn find<'a>(
         self,
-        kept: &'a mut FakeState,
+        state: &'a mut FakeState,
         reference: &str,
     ) -> Result<&'a mut StoredValue, Status> {
-        let is_meant = |stored: &&mut StoredValue| {
+        let is_match = |stored: &&mut StoredValue| {
             stored.spec.name.eq_ignore_ascii_case(reference) || stored.id.starts_with(reference)
         };
         let missing = || Status::not_found(format!("{} {reference} not found", self.word()));
-        self.shelf(kept).values_mut().find(is_meant).ok_or_else(missing)
+        self.objects(state).values_mut().find(is_match).ok_or_else(missing)
     }
 }
 
@@ -138,9 +139,9 @@ impl FakeService {
         class: Class,
         request: v1::CreateValuesRequest,
     ) -> RpcResult<v1::CreateValuesResponse> {
-        let mut kept = self.kept();
-        let shelf = class.shelf(&mut kept);
-        let mut after = shelf.clone();
+        let mut state = self.state();
+        let objects = class.objects(&mut state);
+        let mut after = objects.clone();
         let mut ids = Vec::new();
         for new in request.values {
             let spec = new.spec.unwrap_or_default();
@@ -160,7 +161,7 @@ impl FakeService {
             }
             ids.push(id);
         }
-        *shelf = after;
+        *objects = after;
         answer(v1::CreateValuesResponse { ids, index: 11 })
     }
 
@@ -171,8 +172,8 @@ impl FakeService {
         request: v1::ListValuesRequest,
     ) -> RpcResult<v1::ListValuesResponse> {
         known(class, &request.filters)?;
-        let mut kept = self.kept();
-        let mut rest = class.shelf(&mut kept).iter().filter(|(name, stored)| {
+        let mut state = self.state();
+        let mut rest = class.objects(&mut state).iter().filter(|(name, stored)| {
             **name > request.after && request.filters.iter().all(|filter| stored.passes(filter))
         });
         let first = rest.next();
@@ -186,8 +187,8 @@ impl FakeService {
         class: Class,
         request: v1::InspectValueRequest,
     ) -> RpcResult<v1::InspectValueResponse> {
-        let mut kept = self.kept();
-        let found = class.find(&mut kept, &request.reference)?.wire(class, true);
+        let mut state = self.state();
+        let found = class.find(&mut state, &request.reference)?.wire(class, true);
         answer(v1::InspectValueResponse { value: Some(found), index: 11 })
     }
 
@@ -197,10 +198,10 @@ impl FakeService {
         class: Class,
         request: v1::ReadValuesRequest,
     ) -> RpcResult<v1::ReadValuesResponse> {
-        let mut kept = self.kept();
+        let mut state = self.state();
         let mut values = Vec::new();
         for one in request.values.iter().take(2) {
-            let stored = class.find(&mut kept, &one.reference)?;
+            let stored = class.find(&mut state, &one.reference)?;
             let version = if one.version.is_empty() { "current" } else { &one.version };
             let number = version.parse().unwrap_or_else(|_| stored.tags[version]);
             let (name, version_index) = (stored.spec.name.clone(), stored.version_index);
@@ -215,9 +216,9 @@ impl FakeService {
         class: Class,
         request: v1::RemoveValueRequest,
     ) -> RpcResult<v1::ChangeResponse> {
-        let mut kept = self.kept();
-        let name = class.find(&mut kept, &request.reference)?.spec.name.clone();
-        class.shelf(&mut kept).remove(&name);
+        let mut state = self.state();
+        let name = class.find(&mut state, &request.reference)?.spec.name.clone();
+        class.objects(&mut state).remove(&name);
         answer(v1::ChangeResponse { index: 12 })
     }
 
@@ -226,13 +227,13 @@ impl FakeService {
         class: Class,
         request: v1::RotateValuesRequest,
     ) -> RpcResult<v1::RotateValuesResponse> {
-        let mut kept = self.kept();
+        let mut state = self.state();
         for new in &request.versions {
-            class.find(&mut kept, &new.reference)?.refuse_stale(new.expected)?;
+            class.find(&mut state, &new.reference)?.refuse_stale(new.expected)?;
         }
         let mut numbers = Vec::new();
         for new in request.versions {
-            let stored = class.find(&mut kept, &new.reference)?;
+            let stored = class.find(&mut state, &new.reference)?;
             let current = stored.values.get(&stored.tags["current"]);
             if request.only_changed && current == Some(&new.value) {
                 numbers.push(0);
@@ -259,10 +260,10 @@ impl FakeService {
         class: Class,
         request: v1::ActivateValuesRequest,
     ) -> RpcResult<v1::ChangeResponse> {
-        let mut kept = self.kept();
+        let mut state = self.state();
         let mut numbers = Vec::new();
         for one in &request.values {
-            let stored = class.find(&mut kept, &one.reference)?;
+            let stored = class.find(&mut state, &one.reference)?;
             let version = if one.version.is_empty() { "pending" } else { &one.version };
             let number = version.parse().ok().or_else(|| stored.tags.get(version).copied());
             let missing = || {
@@ -272,7 +273,7 @@ impl FakeService {
             numbers.push(number.ok_or_else(missing)?);
         }
         for (one, number) in request.values.iter().zip(numbers) {
-            class.find(&mut kept, &one.reference)?.make_current(number);
+            class.find(&mut state, &one.reference)?.make_current(number);
         }
         answer(v1::ChangeResponse { index: 12 })
     }
@@ -282,10 +283,10 @@ impl FakeService {
         class: Class,
         request: v1::RollbackValuesRequest,
     ) -> RpcResult<v1::RollbackValuesResponse> {
-        let mut kept = self.kept();
+        let mut state = self.state();
         let mut steps = Vec::new();
         for reference in &request.references {
-            let stored = class.find(&mut kept, reference)?;
+            let stored = class.find(&mut state, reference)?;
             let missing = || Status::failed_precondition(format!("{reference} has no previous"));
             let previous = stored.tags.get("previous").copied().ok_or_else(missing)?;
             let from = stored.tags["current"];
@@ -300,8 +301,8 @@ impl FakeService {
         class: Class,
         request: v1::DestroyVersionRequest,
     ) -> RpcResult<v1::ChangeResponse> {
-        let mut kept = self.kept();
-        let stored = class.find(&mut kept, &request.reference)?;
+        let mut state = self.state();
+        let stored = class.find(&mut state, &request.reference)?;
         if !request.force && stored.holders.iter().any(|(held, ..)| *held == request.number) {
             return Err(Status::failed_precondition("it is held"));
         }
@@ -316,8 +317,8 @@ impl FakeService {
         class: Class,
         request: v1::UpdateValueRequest,
     ) -> RpcResult<v1::ChangeResponse> {
-        let mut kept = self.kept();
-        let stored = class.find(&mut kept, &request.reference)?;
+        let mut state = self.state();
+        let stored = class.find(&mut state, &request.reference)?;
         stored.refuse_stale(request.expected)?;
         if let Some(labels) = request.labels {
             stored.spec.labels = labels.labels;
@@ -329,8 +330,9 @@ impl FakeService {
     }
 }
 
-/// Implements the nine calls that both services share, plus any that are specific to one.
-macro_rules! answers_as {
+/// Implements the nine calls that the `Secrets` and `Configs` services share, plus any extra calls
+/// that are passed in.
+macro_rules! impl_value_service {
     ($service:ident, $class:expr, $($call:ident: $request:ident => $response:ident by $by:ident;)*) => {
         #[tonic::async_trait]
         impl $service for FakeService {
@@ -340,7 +342,7 @@ macro_rules! answers_as {
         }
     };
     ($service:ident, $class:expr; $($own:tt)*) => {
-        answers_as! {
+        impl_value_service! {
             $service, $class,
             $($own)*
             create: CreateValuesRequest => CreateValuesResponse by create_secrets;
@@ -356,5 +358,5 @@ macro_rules! answers_as {
     };
 }
 
-answers_as!(Secrets, Class::Secret; read: ReadValuesRequest => ReadValuesResponse by read_secrets;);
-answers_as!(Configs, Class::Config;);
+impl_value_service!(Secrets, Class::Secret; read: ReadValuesRequest => ReadValuesResponse by read_secrets;);
+impl_value_service!(Configs, Class::Config;);

@@ -46,18 +46,18 @@ pub async fn run_worker(
     addr: String,
     token: String,
     roots: String,
-    mut wishes: watch::Receiver<WorkerControl>,
+    mut control: watch::Receiver<WorkerControl>,
     renewed: Arc<std::sync::atomic::AtomicU64>,
 ) -> Result<(), Failure> {
     let mut own = issue(&addr, &token, &roots, None).await?;
-    let mut done = wishes.borrow().renewals;
+    let mut done = control.borrow().renewals;
     loop {
-        match hold(&addr, &mut own, &mut wishes, done).await {
+        match hold(&addr, &mut own, &mut control, done).await {
             Ok(session) => {
                 // Like a real worker, keep the session open until the new certificate arrives.
                 own = issue(&addr, "", &own.roots, Some(&own)).await?;
                 drop(session);
-                done = wishes.borrow().renewals;
+                done = control.borrow().renewals;
                 renewed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             }
             Err(_) => sleep(RETRY).await,
@@ -72,7 +72,7 @@ type Session = (DispatcherClient<Wire>, tonic::Streaming<swarmkit::SessionMessag
 async fn hold(
     addr: &str,
     own: &mut Identity,
-    wishes: &mut watch::Receiver<WorkerControl>,
+    control: &mut watch::Receiver<WorkerControl>,
     done: u64,
 ) -> Result<Session, Failure> {
     let origin = format!("https://{LEADER}").parse()?;
@@ -112,8 +112,8 @@ async fn hold(
                 client.heartbeat(beat).await?;
                 beat_at = Instant::now() + Duration::from_secs(5);
             }
-            wished = async { wishes.wait_for(|wish| wish.renewals > done).await.map(drop) } => {
-                wished?;
+            changed = async { control.wait_for(|wanted| wanted.renewals > done).await.map(drop) } => {
+                changed?;
                 return Ok((client, messages));
             }
         }

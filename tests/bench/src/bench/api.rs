@@ -62,15 +62,25 @@ pub async fn measure(
     }
     let [grpc, api, swarms] = rates;
     let ratio = |a: &[f64], b: &[f64]| median(a.iter().zip(b).map(|(a, b)| a / b));
-    let mut table = Table::new(&["what", "median", "unit", "beside"]);
-    let mut row = |what: &str, figure: f64, unit: &str, beside: Value| {
-        table.row(vec![json!(what), json!(figure), json!(unit), beside]);
+    let mut table = Table::new(&["measurement", "median", "unit", "ratio"]);
+    let mut row = |what: &str, figure: f64, unit: &str, comparison: Value| {
+        table.row(vec![json!(what), json!(figure), json!(unit), comparison]);
     };
-    row("coffer, gRPC", median(grpc.clone()), "secrets/s", Value::Null);
-    row("coffer, Docker's API", median(api.clone()), "secrets/s", json!(ratio(&api, &grpc)));
-    row("swarm", median(swarms.clone()), "secrets/s", json!(ratio(&api, &swarms)));
-    row("coffer: large list", ours / 1e3, "ms", json!(theirs / ours));
-    row("swarm: large list", theirs / 1e3, "ms", Value::Null);
+    row("coffer: create over gRPC", median(grpc.clone()), "secrets/s", Value::Null);
+    row(
+        "coffer: create over the Docker API (ratio to gRPC)",
+        median(api.clone()),
+        "secrets/s",
+        json!(ratio(&api, &grpc)),
+    );
+    row(
+        "swarm: create (ratio of coffer to swarm)",
+        median(swarms.clone()),
+        "secrets/s",
+        json!(ratio(&api, &swarms)),
+    );
+    row("coffer: list all secrets (speedup over swarm)", ours / 1e3, "ms", json!(theirs / ours));
+    row("swarm: list all secrets", theirs / 1e3, "ms", Value::Null);
     Ok(table)
 }
 

@@ -28,12 +28,13 @@ const BATCH: usize = 16;
 
 /// Timings for a single apply.
 pub struct ApplyTimings {
-    /// The mean time while no view of the state is held.
+    /// The mean time per apply while no copy of the state exists.
     pub alone: Duration,
-    /// The mean time while the previous batch's view is held, as in the daemon.
+    /// The mean time per apply while a copy of the state from the previous batch exists, as it does
+    /// in the daemon.
     pub published: Duration,
-    /// The longest pause caused by a snapshot, covering taking the view and the first apply after
-    /// it.
+    /// The longest pause caused by a snapshot: the time to clone the state plus the first apply
+    /// after it.
     pub pause: Duration,
 }
 
@@ -93,7 +94,8 @@ impl CommandGenerator {
         Ok(())
     }
 
-    /// Repeatedly takes a view and applies one create while holding it. Returns the longest time.
+    /// Repeatedly clones the state and applies one create while the clone exists. Returns the
+    /// longest time taken.
     fn longest_pause(&mut self, state: &mut State) -> Result<Duration, Box<dyn Error>> {
         let mut longest = Duration::ZERO;
         for _ in 0..SNAPSHOTS {

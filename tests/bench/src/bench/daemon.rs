@@ -58,7 +58,7 @@ pub fn sibling(name: &str) -> PathBuf {
     own.with_file_name(name)
 }
 
-/// Large enough for all audit records from one run.
+/// The audit log size limit, which is large enough to keep all records from one run.
 pub const AUDIT_MAX_BYTES: u64 = 16 << 30;
 
 /// A running manager.
@@ -234,14 +234,14 @@ fn start(program: &Path, home: &Path, number: u16) -> io::Result<Child> {
     start_as(program, home, number, false)
 }
 
-fn start_as(program: &Path, home: &Path, number: u16, is_held: bool) -> io::Result<Child> {
-    command(program, home, number, is_held).spawn()
+fn start_as(program: &Path, home: &Path, number: u16, is_supervised: bool) -> io::Result<Child> {
+    command(program, home, number, is_supervised).spawn()
 }
 
-fn command(program: &Path, home: &Path, number: u16, is_held: bool) -> Command {
+fn command(program: &Path, home: &Path, number: u16, is_supervised: bool) -> Command {
     let addr = node_addr(number);
     let mut command = Command::new(program);
-    command.args(is_held.then_some("supervisor"));
+    command.args(is_supervised.then_some("supervisor"));
     command.arg("--state-dir").arg(home.join("state"));
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr, "--log-level", "warn"]);

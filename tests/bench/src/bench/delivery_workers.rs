@@ -35,7 +35,8 @@ pub async fn run_worker(
     let asked =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
     let mut messages = client.session(asked).await?.into_inner();
-    let session_id = messages.message().await?.ok_or("no session")?.session_id;
+    let session_id =
+        messages.message().await?.ok_or("the manager did not open a session")?.session_id;
     let asked = swarmkit::AssignmentsRequest { session_id: session_id.clone() };
     let mut assigned = client.assignments(asked).await?.into_inner();
     let mut beat_at = Instant::now() + Duration::from_secs(5);
@@ -47,7 +48,7 @@ pub async fn run_worker(
                 let mut updates = Vec::new();
                 for change in message.changes {
                     match change.assignment.and_then(|assignment| assignment.item) {
-                        // Removals carry no spec.
+                        // A secret without a spec is being removed, so it has no value to report.
                         Some(Item::Secret(value)) => {
                             let Some(swarmkit::ValueSpec { data, .. }) = value.spec else { continue };
                             seen.send((number, (String::from_utf8(data)?.parse()?, at))).ok();

@@ -12,7 +12,7 @@ pub struct Engine {
     stream: BufStream<UnixStream>,
 }
 
-fn garbled(what: &str) -> io::Error {
+fn invalid_response(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the engine's response has no valid {what}"))
 }
 
@@ -60,14 +60,14 @@ impl Engine {
     async fn response(&mut self) -> io::Result<(u16, Vec<u8>)> {
         let first = self.line().await?;
         let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
-        let status = status.ok_or_else(|| garbled("status"))?;
+        let status = status.ok_or_else(|| invalid_response("status"))?;
         let (mut length, mut is_chunked) = (0, false);
         loop {
             let line = self.line().await?.to_ascii_lowercase();
             let Some((name, value)) = line.split_once(':') else { break };
             match name {
                 "content-length" => {
-                    length = value.trim().parse().map_err(|_| garbled("length"))?;
+                    length = value.trim().parse().map_err(|_| invalid_response("length"))?;
                 }
                 "transfer-encoding" => is_chunked = value.contains("chunked"),
                 _ => {}
@@ -85,7 +85,7 @@ impl Engine {
         let mut body = Vec::new();
         loop {
             let size = usize::from_str_radix(&self.line().await?, 16);
-            let size = size.map_err(|_| garbled("chunk size"))?;
+            let size = size.map_err(|_| invalid_response("chunk size"))?;
             let start = body.len();
             body.resize(start + size, 0);
             self.stream.read_exact(&mut body[start..]).await?;

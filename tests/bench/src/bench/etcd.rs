@@ -72,7 +72,7 @@ pub struct Etcd {
     children: Vec<Child>,
     /// The client TLS configuration that trusts the servers.
     tls: Arc<ClientConfig>,
-    /// The index of the leader.
+    /// The index of the node that is the leader.
     leader: usize,
 }
 
@@ -146,9 +146,9 @@ impl Etcd {
             let path = PathAndQuery::from_static("/etcdserverpb.Maintenance/Status");
             let codec = ProstCodec::<PutResponse, StatusResponse>::default();
             let request = tonic::Request::new(PutResponse {});
-            let said =
+            let response =
                 grpc.unary(request, path, codec).await.map_err(io::Error::other)?.into_inner();
-            if said.header.is_some_and(|header| header.member_id == said.leader) {
+            if response.header.is_some_and(|header| header.member_id == response.leader) {
                 return Ok(number);
             }
         }

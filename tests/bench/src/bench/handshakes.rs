@@ -33,13 +33,13 @@ const GREETING: [u8; 27] = [0; 27];
 
 /// A plain TLS server in a child process. It completes the handshake, sends a greeting, and waits
 /// for the client to disconnect.
-pub struct Bare {
+pub struct PlainTlsServer {
     child: Child,
     pub addr: String,
     pub client: Client,
 }
 
-impl Bare {
+impl PlainTlsServer {
     /// Starts the server with throwaway keys, which are passed in a temporary file.
     pub fn start(dir: &Path) -> Result<Self, Failure> {
         let random = SystemRandom::new();
@@ -64,7 +64,7 @@ impl Bare {
         command.arg("--bare").arg(&file).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let mut addr = String::new();
-        let out = child.stdout.take().ok_or("no output")?;
+        let out = child.stdout.take().ok_or("cannot read the TLS server's output")?;
         io::BufReader::new(out).read_line(&mut addr)?;
         std::fs::remove_file(&file)?;
         let client = Client::new(der(&root)?, Some((der(&own)?, own_key)))?;
@@ -72,7 +72,7 @@ impl Bare {
     }
 }
 
-impl Drop for Bare {
+impl Drop for PlainTlsServer {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -81,13 +81,14 @@ impl Drop for Bare {
 
 fn der(pem: &str) -> Result<CertificateDer<'static>, Failure> {
     let der = pem_to_der(pem)?.into_iter().next();
-    Ok(CertificateDer::from(der.ok_or("no certificate")?))
+    Ok(CertificateDer::from(der.ok_or("the PEM data contains no certificate")?))
 }
 
 /// Runs the plain TLS server and prints its address.
 pub async fn serve(file: &Path) -> Result<(), Failure> {
     let bytes = std::fs::read(file)?;
-    let split = bytes.iter().position(|byte| *byte == 0).ok_or("no key")?;
+    let split =
+        bytes.iter().position(|byte| *byte == 0).ok_or("the key file contains no private key")?;
     let mut chain = pem_to_der(std::str::from_utf8(&bytes[..split])?)?.into_iter();
     let [root, own] = [chain.next(), chain.next()].map(Option::unwrap_or_default);
     let mut roots = RootCertStore::empty();
@@ -119,8 +120,8 @@ pub async fn serve(file: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Runs `clients` handshake loops and returns the total number of handshakes. Each waits for the
-/// server's first bytes, which shows that it has verified the client certificate.
+/// Runs `clients` handshake loops and returns the total number of handshakes. Each client waits for
+/// the server's first bytes, which show that the server has verified the client certificate.
 pub async fn count(
     client: &Client,
     addr: String,
@@ -136,8 +137,8 @@ pub async fn count(
             while Instant::now() < end {
                 let mut stream = client.dial(&addr).await?;
                 stream.write_all(PREFACE).await?;
-                let said = stream.read(&mut [0; 64]).await?;
-                if said == 0 {
+                let bytes_read = stream.read(&mut [0; 64]).await?;
+                if bytes_read == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
                 done += 1;

@@ -50,14 +50,14 @@ impl Client for swarm::Creator {
 }
 
 /// The result of one measurement in one round.
-pub struct Cell {
+pub struct Measurement {
     pub per_second: f64,
     /// p50 and p99 in microseconds.
     pub latencies: [f64; 2],
     /// Server CPU time per request, in microseconds.
     pub server_us: f64,
     /// The fraction of total CPU used by unrelated processes, from 0 to 1.
-    pub neighbours: f64,
+    pub other_cpu: f64,
 }
 
 /// Returns the number of connections to use for this many clients.
@@ -72,7 +72,7 @@ pub async fn load<C: Client>(
     secs: Duration,
     server: &[u32],
     idle: &[u32],
-) -> Result<Cell, Status> {
+) -> Result<Measurement, Status> {
     let from = Instant::now() + WARM_UP;
     let until = from + secs;
     let asking: Vec<_> =
@@ -87,12 +87,12 @@ pub async fn load<C: Client>(
         latencies.merge(asked.await.expect("the client task should not panic")?);
     }
     let count = latencies.count() as f64;
-    Ok(Cell {
+    Ok(Measurement {
         per_second: count / secs.as_secs_f64(),
         latencies: latencies.percentiles([0.5, 0.99]),
         server_us: used.servers[..server.len()].iter().sum::<Duration>().as_secs_f64() * 1e6
             / count.max(1.0),
-        neighbours: used.neighbours,
+        other_cpu: used.other_cpu,
     })
 }
 

@@ -41,7 +41,7 @@ pub struct CpuUsage {
     /// CPU time of this process.
     pub own: Duration,
     /// The fraction of total CPU used by unrelated processes, from 0 to 1.
-    pub neighbours: f64,
+    pub other_cpu: f64,
 }
 
 impl Meter {
@@ -64,7 +64,7 @@ impl Meter {
         CpuUsage {
             servers: servers.into_iter().map(time).collect(),
             own: time(own),
-            neighbours: others as f64 / (total - self.total).max(1) as f64,
+            other_cpu: others as f64 / (total - self.total).max(1) as f64,
         }
     }
 }

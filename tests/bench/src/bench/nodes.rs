@@ -121,7 +121,7 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
 
 fn first_of(pem: &str) -> Result<CertificateDer<'static>, Failure> {
     let der = pem_to_der(pem)?.into_iter().next();
-    Ok(CertificateDer::from(der.ok_or("no certificate")?))
+    Ok(CertificateDer::from(der.ok_or("the PEM data contains no certificate")?))
 }
 
 fn requests() -> Result<Vec<Vec<u8>>, Failure> {

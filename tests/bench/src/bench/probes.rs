@@ -26,7 +26,7 @@ pub struct Writers {
     acks: tokio::sync::Mutex<UnboundedReceiver<Instant>>,
 }
 
-/// Starts writers on all nodes except `but`.
+/// Starts `each` writers on every node except the one at index `but`.
 pub async fn start<O: FailoverCluster>(
     nodes: &O,
     but: usize,
@@ -75,7 +75,7 @@ impl Writers {
     /// Returns the time from `at` to the first write acknowledged by a new leader.
     pub async fn first_after(&self, at: Instant) -> io::Result<Duration> {
         // Acknowledgments that were in flight when the leader was killed may still arrive, so wait
-        // for a gap.
+        // for the first one that follows a gap.
         let mut last = at;
         loop {
             let ack = self.next().await?;

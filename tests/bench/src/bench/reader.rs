@@ -13,11 +13,10 @@ use crate::Failure;
 /// The names and sizes of the secrets used in the tmpfs comparison.
 pub const SIZES: [(&str, usize); 3] = [("s64", 64), ("s4096", 4_096), ("s500000", 500_000)];
 /// The name of the secret that gets rotated.
-pub const CHANGING: &str = "now";
-/// A value of the rotated secret, which is an increasing number, and the time in nanoseconds when
-/// it was first seen.
+pub const ROTATED_SECRET: &str = "now";
+/// A value of the rotated secret (a counter), and the time in nanoseconds when it was first seen.
 pub type Observation = (usize, u128);
-/// The number of alternating rounds, and of reads per round.
+/// The number of rounds in the tmpfs comparison. Each round reads both files `READS` times.
 const ROUNDS: usize = 30;
 const READS: usize = 400;
 /// Reads slower than this count as stalls.
@@ -68,7 +67,8 @@ fn read(path: &Path, room: &mut [u8]) -> std::io::Result<usize> {
     }
 }
 
-/// Returns the best nanoseconds per read for a secret, and for the same bytes on a tmpfs.
+/// Returns the time per read in the fastest round, in nanoseconds, both for a secret and for the
+/// same bytes on a tmpfs.
 fn compare(secret: &str, size: usize, threads: usize) -> Result<(f64, f64), Failure> {
     let ours = PathBuf::from("/run/secrets").join(secret);
     let theirs = PathBuf::from("/tmp").join(secret);
@@ -102,7 +102,7 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
 
 /// Logs the time at which each value is first seen.
 fn follow(out: &mut File) -> Result<(), Failure> {
-    let path = PathBuf::from("/run/secrets").join(CHANGING);
+    let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
     let (mut room, mut last) = (vec![0; 100], Vec::new());
     loop {
         let length = read(&path, &mut room)?;
@@ -117,7 +117,7 @@ fn follow(out: &mut File) -> Result<(), Failure> {
 
 /// Logs the duration of each stalled read, in microseconds.
 fn gaps(out: &mut File) -> Result<(), Failure> {
-    let path = PathBuf::from("/run/secrets").join(CHANGING);
+    let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
     let mut room = vec![0; 100];
     loop {
         let start = Instant::now();

@@ -29,9 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A script that logs each new value it sees.
 const READER: &str = "while :; do read now < /run/secrets/db-password; [ \"$now\" = \"$old\" ] || echo \"$now\" >> \"$0/$$-$(cat /proc/sys/kernel/random/uuid)\"; old=$now; done";
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Failure> {
+async fn until(what: &str, mut condition: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
-    while !is_so() {
+    while !condition() {
         if start.elapsed() > TIMEOUT {
             return Err(format!("timed out waiting until {what}").into());
         }
@@ -128,7 +128,7 @@ pub async fn theirs(swarm: &Swarm, dir: &Path, rounds: usize) -> Result<Latencie
         }},
     });
     let made = swarm.call(0, "POST", "/services/create", spec.clone()).await?;
-    let id = made["ID"].as_str().ok_or("no service")?.to_owned();
+    let id = made["ID"].as_str().ok_or("the engine did not return a service ID")?.to_owned();
     let running = async |value: &str| -> Result<bool, Failure> {
         let tasks = swarm.call(0, "GET", "/tasks", Value::Null).await?;
         let name = json!(format!("{NAME}-{value}"));

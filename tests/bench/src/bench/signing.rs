@@ -25,7 +25,7 @@ const SIGNED_BYTES: usize = 500;
 /// Signing rates, in operations per second.
 pub struct SigningRates {
     pub certificates: f64,
-    /// The rate when the root key is opened for each certificate, as a manager does.
+    /// The rate when the root key is parsed again for each certificate, as a manager does.
     pub opened: f64,
     pub bare: f64,
 }

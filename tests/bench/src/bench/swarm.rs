@@ -19,7 +19,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for an engine to shut down, along with its containerd.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 const PORT: u16 = 2377;
-/// The engine, the programs that it runs, and their libraries.
+/// The Debian packages for Docker Engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
     "docker.io",
     "containerd",
@@ -33,7 +33,8 @@ const PACKAGES: [&str; 11] = [
     "libmnl0",
     "libnfnetlink0",
 ];
-/// Gives an engine a private `/run` and a unified cgroup mount, so that it does not use the host's.
+/// A script that gives an engine its own `/run` and cgroup v2 mount, so that it does not use the
+/// host's.
 const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdir -p /sys/fs/cgroup \
     && { ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup; } \
     && mount -t cgroup2 none /sys/fs/cgroup && exec \"$@\"";

@@ -1,5 +1,5 @@
-//! Handcrafted calls that our clients never make: unauthenticated, in each role, and across a
-//! revocation.
+//! Tests access control with handcrafted calls: without a login, in each role, and before and after
+//! a revocation.
 
 use std::error::Error as _;
 use std::fs;
@@ -55,16 +55,17 @@ fn stranger(node: &Node, trusting: &Person) -> Wire {
 fn call_with_retry(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     wait_for("the daemon answers", || {
         Some(wire.call(path, message.to_vec()))
-            .filter(|said| !said.as_ref().is_err_and(|no| no.source().is_some()))
+            .filter(|response| !response.as_ref().is_err_and(|no| no.source().is_some()))
     })
 }
 
 fn ask<T: Message + Default>(wire: &Wire, call: &str, request: impl Message) -> Result<T, Status> {
-    let said = wire.call(&format!("/coffer.v1.{call}"), request.encode_to_vec())?;
-    Ok(T::decode(said.as_slice()).unwrap())
+    let response = wire.call(&format!("/coffer.v1.{call}"), request.encode_to_vec())?;
+    Ok(T::decode(response.as_slice()).unwrap())
 }
 
-/// An invalid message. An authorized call fails to decode it, and so has no effect.
+/// An invalid message. A call that passes authorization then fails to decode it, and so has no
+/// effect.
 const BROKEN: &[u8] = &[0xff];
 
 #[test]
@@ -171,7 +172,7 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
             }
         }
     }
-    // Take the best of several attempts, because a busy machine may delay any one of them.
+    // Accept any one of several attempts, because a busy machine may delay some of them.
     let is_prompt = (0..5).any(|_| {
         change("/coffer.v1.Access/Grant");
         let mut logs = wires[1]
@@ -292,7 +293,7 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
     let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
     let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
     assert!((1_000..1_100).contains(&answered), "{answered}");
-    // The limit grants a new guess every ten seconds, so one of these may get through.
+    // The rate limiter allows one more guess every ten seconds, so one of these calls may succeed.
     let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
     assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
     node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
@@ -343,7 +344,8 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let (connected, wire) = (Instant::now(), connect());
     call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
     let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
-    // After a few seconds the client has reconnected, and the new connection is authenticated.
+    // If this took more than a few seconds, the client has reconnected, and the new connection is
+    // authenticated.
     assert!(
         code == Code::Unauthenticated || connected.elapsed() > Duration::from_secs(4),
         "{code}"
@@ -352,7 +354,7 @@ fn connection_opened_before_login_stays_unauthenticated() {
 }
 
 #[test]
-fn request_ids_are_per_caller_and_reads_are_not_changes() {
+fn request_ids_are_per_caller_and_changes_exclude_reads() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");

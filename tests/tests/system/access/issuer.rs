@@ -50,7 +50,7 @@ pub(crate) struct State {
     pub(crate) ahead_secs: u64,
     /// The number of requests for the discovery document.
     pub(crate) discovery_requests: u64,
-    /// The claims of the job that asks for a JWT.
+    /// The claims to put in a job's JWT.
     pub(crate) job: Value,
 }
 

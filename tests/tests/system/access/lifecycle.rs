@@ -24,8 +24,8 @@ fn access_state_survives_rotation_restart_and_restore() {
 
     let [key, backup] =
         ["key", "backup"].map(|name| old.scratch().path(name).display().to_string());
-    let said = old.coffer(&["backup", "keygen", &key]).stdout;
-    let recipient = said.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+    let output = old.coffer(&["backup", "keygen", &key]).stdout;
+    let recipient = output.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
     assert_eq!(old.coffer(&["backup", "save", "-r", recipient, &backup]).code, Some(0));
     daemon.stop();
     let _daemon = new.start();
@@ -42,7 +42,7 @@ fn access_state_survives_rotation_restart_and_restore() {
 }
 
 #[test]
-fn remote_user_without_quorum_gets_status_but_no_stale_data() {
+fn remote_users_get_status_but_no_data_without_quorum() {
     let Some(nodes) = serving_nodes::<2>() else { return };
     let mut daemons = cluster::form(&nodes);
     nodes[0].secret("db", b"value");
@@ -56,7 +56,7 @@ fn remote_user_without_quorum_gets_status_but_no_stale_data() {
 }
 
 #[test]
-fn local_group_member_can_be_revoked_or_given_an_identity() {
+fn local_group_access_can_be_replaced_with_an_identity() {
     if !is_root() {
         return skipped("needs root to call as another user");
     }
@@ -77,8 +77,8 @@ fn local_group_member_can_be_revoked_or_given_an_identity() {
         member.coffer(&["secret", "ls", "--stale"]),
         "the group local:coffer may not see any secret",
     );
-    let said = member.coffer(&["whoami"]).assert_ok();
-    let uid = said.split_whitespace().skip_while(|word| *word != "user").nth(1).unwrap();
+    let output = member.coffer(&["whoami"]).assert_ok();
+    let uid = output.split_whitespace().skip_while(|word| *word != "user").nth(1).unwrap();
     as_root(&node, &format!("access update sam --add-user {}:{uid}", cluster::id(&node)));
     as_root(&node, "access grant sam reader shop-*");
     assert_eq!(member.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "shop-db");

@@ -10,12 +10,13 @@ use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, ser
 const WHO: &str = "whoami --format {{.Identity}}";
 
 #[test]
-fn invitation_admits_one_key_to_one_cluster() {
+fn invitation_is_single_use_and_bound_to_its_cluster() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let line = as_root(&node, "access invite -q alice");
     let (alice, mallory) = (Person::new("alice"), Person::new("mallory"));
-    // With the wrong root digest, the code is not sent and remains valid.
+    // If the root digest is wrong, the client does not send the invitation code, so the code
+    // remains valid.
     let digest = line.split('/').nth(3).unwrap();
     let other = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
     refused(alice.coffer(&other), "its certificate was not issued by this cluster's API root");
@@ -24,8 +25,9 @@ fn invitation_admits_one_key_to_one_cluster() {
     assert_eq!(alice.coffer(WHO).word(), "alice");
     let (without_code, code) = line.rsplit_once('/').unwrap();
     for line in [&line, without_code] {
-        let said = refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
-        assert!(!said.contains(code), "{said}");
+        let output =
+            refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
+        assert!(!output.contains(code), "{output}");
     }
 }
 

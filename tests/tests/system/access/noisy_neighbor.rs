@@ -34,7 +34,7 @@ impl Attacker {
         Run::of(command.arg(binaries::coffer()).args(words(line)).args(more), input)
     }
 
-    /// Creates services that keep the cluster busy on their own.
+    /// Creates services that put a constant load on the cluster without further calls.
     fn prepare(&self) {
         let name = "n".repeat(200_000);
         let bomb =

@@ -115,8 +115,8 @@ impl Person {
     #[track_caller]
     pub(crate) fn invited(self, manager: &Node, flags: &str) -> Self {
         let line = as_root(manager, &format!("access invite -q {} {flags}", self.name));
-        let said = self.coffer_reading("login - --name work", line.as_bytes()).assert_ok();
-        assert!(said.starts_with(&format!("Logged in to work as {}, ", self.name)), "{said}");
+        let output = self.coffer_reading("login - --name work", line.as_bytes()).assert_ok();
+        assert!(output.starts_with(&format!("Logged in to work as {}, ", self.name)), "{output}");
         self
     }
 

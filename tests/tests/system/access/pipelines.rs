@@ -66,14 +66,17 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     for (repository, environment) in
         [("45678", Some("production")), ("456789", Some("Production")), ("456789", None)]
     {
-        let said = refused(
+        let output = refused(
             job.on_github(&login, &github, claims(repository, environment)),
             "matches no login of ci-shop",
         );
-        assert!(said.contains(&format!("it has repository_id=\"{repository}\"")), "{said}");
+        assert!(
+            output.contains(&format!("claims are: repository_id=\"{repository}\"")),
+            "{output}"
+        );
     }
-    let said = job.on_github(&login, &github, claims("456789", Some("production"))).assert_ok();
-    assert!(said.starts_with("Logged in to work as ci-shop, until "), "{said}");
+    let output = job.on_github(&login, &github, claims("456789", Some("production"))).assert_ok();
+    assert!(output.starts_with("Logged in to work as ci-shop, until "), "{output}");
     assert_eq!(job.coffer("secret read shop-db").assert_ok(), "shop's own");
     assert_eq!(job.coffer("secret ls --format {{.Name}}").word(), "shop-db");
     refused(job.coffer("secret read shop-key"), "not found, or not visible to ci-shop");
@@ -104,7 +107,7 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
 }
 
 #[test]
-fn gitlab_jobs_and_pods_log_in_with_static_issuer_keys() {
+fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
     let _daemon = node.start_cluster();
     let ([gitlab, east, west], job) =
@@ -176,7 +179,7 @@ fn token_is_shown_once_network_bound_and_revocable() {
     let listed = || as_root(&node, "access token ls --format json");
     assert!(listed().contains(r#""LastUsed":"never""#));
 
-    let said = refused(
+    let output = refused(
         program.coffer(&login.replace(" - ", &format!(" {token} "))),
         "not the token itself",
     );
@@ -193,7 +196,7 @@ fn token_is_shown_once_network_bound_and_revocable() {
     fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
         .unwrap();
     refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
-    let seen = [said, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
+    let seen = [output, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
     assert!(!seen.contains(&token) && seen.contains(r#""LastUsed":"20"#), "{seen}");
     as_root(&node, &format!("access token rm {}", word_after(&screen, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
@@ -213,7 +216,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
     refused(add(&issuer.flags().replace("ca.pem", "key.pem")), "expected only PEM certificates");
     refused(add("--url https://localhost --private"), "keys are never fetched");
     assert_eq!(issuer.state().discovery_requests, 0);
-    for (manner, why) in [
+    for (behavior, why) in [
         (Behavior::Down, "the server responded with status 503"),
         (Behavior::Redirects, "the server responded with status 302"),
         (Behavior::Huge, "the response is larger than 262144 bytes"),
@@ -222,7 +225,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
         (Behavior::PointsAt("https://[::ffff:127.0.0.1]/keys"), "keys are never fetched"),
         (Behavior::PointsAt("http://keys/"), "must use TLS"),
     ] {
-        issuer.state().behavior = manner;
+        issuer.state().behavior = behavior;
         refused(add(&issuer.flags()), why);
     }
     assert_eq!(as_root(&node, "access issuer ls -q"), "");
@@ -260,15 +263,15 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
         "unauthenticated callers should not trigger fetches"
     );
 
-    // A JWT is not yet valid until the manager's clock has caught up.
-    let later = |ahead_secs: u64, manner| {
-        (issuer.state().ahead_secs, issuer.state().behavior) = (ahead_secs, manner);
+    // Advance both clocks. New JWTs are rejected until the manager's clock has caught up.
+    let later = |ahead_secs: u64, behavior| {
+        (issuer.state().ahead_secs, issuer.state().behavior) = (ahead_secs, behavior);
         faketime::step(&node, ahead_secs.try_into().unwrap());
     };
-    for (ahead_secs, manner, why) in
+    for (ahead_secs, behavior, why) in
         [(400, Behavior::Slow, "no response within 5 s"), (800, Behavior::Down, "status 503")]
     {
-        later(ahead_secs, manner);
+        later(ahead_secs, behavior);
         wait_until("a login succeeds with the cached keys", || show(&sign()).code == Some(0));
         wait_until(why, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(why));
     }

@@ -94,7 +94,7 @@ fn policy_file_is_exported_tested_planned_and_applied() {
     ends(
         lea.coffer("access test shop.policy"),
         2,
-        "line 4: team can read secret/shop-db, because of: grant team",
+        "line 4: team can read secret/shop-db: allowed by 'grant team",
     );
     ends(lea.coffer("access apply shop.policy"), 1, "line 4: team can read");
     write("grant team reader shop-*\ncan team read secret/shop-db\n");

@@ -52,11 +52,11 @@ fn team_members_can_do_only_what_their_roles_allow() {
     };
     let known = team.omar.coffer("context ls").assert_ok();
     assert!(known.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{known}");
-    assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no rights yet"));
-    let said = as_root(leader, "access invite bob --role reader --names shop");
+    assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no roles yet"));
+    let output = as_root(leader, "access invite bob --role reader --names shop");
     assert!(
-        said.ends_with("These names currently match 0 secrets, 0 configs and 0 services."),
-        "{said}"
+        output.ends_with("These names currently match 0 secrets, 0 configs and 0 services."),
+        "{output}"
     );
 
     team.nobody_has_a_right_before_it_is_granted();
@@ -188,7 +188,7 @@ impl Team<'_> {
         for (name, reads) in [("dana", true), ("lea", true), ("aude", false)] {
             assert_eq!(readers.lines().any(|line| line == name), reads, "{name}: {readers}");
         }
-        // Dana's read went to the other manager.
+        // Dana's read went to the leader, but the auditor must also see it through the follower.
         let record = wait_for("the read appears in the audit log", || {
             let all = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
             let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -226,19 +226,19 @@ impl Team<'_> {
 
     fn revocation_applies_on_every_manager(&self) {
         self.lead.coffer("access grant dana reader shop-*").assert_ok();
-        let said = self.lead.coffer("access revoke dana reader shop-*").assert_ok();
+        let output = self.lead.coffer("access revoke dana reader shop-*").assert_ok();
         assert!(
-            said.ends_with(
+            output.ends_with(
                 "dana can still read these secrets, because shop-team is developer over shop-*.\n"
             ),
-            "{said}"
+            "{output}"
         );
         refused(
             self.lead.coffer("access revoke dana developer shop-*"),
             "but the group shop-team does",
         );
-        let said = self.lead.coffer("access revoke shop-team developer shop-*").word();
-        assert_eq!(said, "shop-team is no longer developer over shop-*.");
+        let output = self.lead.coffer("access revoke shop-team developer shop-*").word();
+        assert_eq!(output, "shop-team is no longer developer over shop-*.");
         for developer in [&self.dana, &self.omar] {
             refused(developer.coffer("secret read shop-db"), "may not read any secret");
             assert_eq!(developer.docker(NAMES, b"").stdout, "");

@@ -75,7 +75,7 @@ fn a_daemon_can_start_without_its_tasks() {
 }
 
 #[test]
-fn file_budget_leaves_room_for_other_teams() {
+fn task_data_limit_leaves_room_for_other_teams() {
     let Some(node) = node_with("COFFERD_TASKS_MEMORY", 256 * MIB) else { return };
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
@@ -93,7 +93,7 @@ fn file_budget_leaves_room_for_other_teams() {
 }
 
 #[test]
-fn prefix_gets_a_quarter_of_memory_and_tasks() {
+fn each_prefix_is_limited_to_a_quarter_of_capacity() {
     let Some(node) = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB) else { return };
     let daemon = node.start_cluster();
     let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
@@ -108,7 +108,7 @@ fn prefix_gets_a_quarter_of_memory_and_tasks() {
     mallory.coffer(&format!("service create -d --name shop-a {many}")).succeeded();
     refused(
         mallory.coffer(&format!("service create -d --name shop-b {many}")),
-        "its share is 12500",
+        "the limit for the prefix is 12500",
     );
     daemon.stop();
 }
@@ -123,7 +123,8 @@ fn docker_listings_of_large_services_use_bounded_memory() {
     let before = kib(&daemon, "VmHWM");
     thread::scope(|scope| {
         for _ in 0..16 {
-            // Some calls may be rejected after queuing behind the others.
+            // Ignore the results, because some calls may be rejected after waiting behind the
+            // others.
             scope.spawn(|| mallory.docker("service ps -q shop-11", b""));
         }
     });
@@ -183,7 +184,7 @@ fn manager_without_quorum_closes_remote_streams() {
 }
 
 #[test]
-fn secret_named_many_times_is_audited_once() {
+fn secret_requested_repeatedly_in_one_call_is_audited_once() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -222,8 +223,8 @@ fn stuck_tasks_are_reported_and_root_can_kill_them() {
     });
     for (reference, task) in [("shop-scaled", scaled.1), (&removed.0, removed.1)] {
         assert!(task.is_alive());
-        let said = as_root(&node, &format!("service kill {reference}"));
-        assert_eq!(said, format!("{reference}: tasks killed: 1"));
+        let output = as_root(&node, &format!("service kill {reference}"));
+        assert_eq!(output, format!("{reference}: tasks killed: 1"));
         wait_until("the task exits", || !task.is_alive());
     }
     daemon.stop();
@@ -240,7 +241,7 @@ fn open_old_revisions_count_against_the_node_budget() {
     let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
         then seen=$now; exec 3<big 4<b 5<c; sleep 1000 & echo holds $now.; fi; sleep 0.05; done";
     node.coffer(&[&words(create)[..], &[script]].concat()).assert_ok();
-    // The team's share is 32 MiB, and each revision takes 3 MB.
+    // The team may use 32 MiB, and each revision takes 3 MB.
     let is_refused = || daemon.log().contains("--task-data-memory");
     let rotations = (1..20).take_while(|number| {
         let holds =
@@ -263,7 +264,8 @@ fn audit_flood_does_not_evict_other_callers_records() {
     let records = || node.coffer(&words("audit --changes --since 1h --who alice"));
     let flood =
         || mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).succeeded();
-    // The record of a service update lists every grant, which makes it 25 kB.
+    // The audit record of a service update lists every granted secret, so each record here is 25
+    // kB.
     mallory.coffer_reading("secret create shop-pw -", b"value").succeeded();
     let grants: Vec<_> =
         (0..999).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
@@ -281,14 +283,15 @@ fn audit_flood_does_not_evict_other_callers_records() {
 }
 
 #[test]
-fn node_shares_follow_bindings_not_first_name_segments() {
+fn teams_with_a_common_prefix_get_separate_memory_limits() {
     let Some([manager, worker]) = serving_nodes() else { return };
     let setting = ("COFFERD_TASK_DATA_MEMORY".to_owned(), (32 * MIB).to_string());
     let worker = worker.with_environment(vec![setting]);
     let _daemons = (manager.start_cluster(), worker.start());
     cluster::add_worker(&worker, &manager);
     for (name, team) in [("mallory", "prod-shop"), ("alice", "prod-bank")] {
-        // Each task takes more than half of a team's share. Without FUSE, a file costs more.
+        // Each task uses more than half of a team's memory limit. Without FUSE, each file needs
+        // more memory, so use fewer files.
         let files = if crate::has_fuse() { 3 } else { 2 };
         let person = developer(name, &manager, team);
         let grants: Vec<_> = (0..files)

@@ -13,12 +13,12 @@ use super::{Empty, wait_settled};
 /// Returns the kind, node and serial number of each certificate in a manager's log.
 fn log(node: &Node) -> Vec<[String; 3]> {
     let format = "{{.Kind}}|{{.Node}}|{{.Serial}}";
-    let said = node.coffer(&["swarm", "ca", "log", "--format", format]).assert_ok();
+    let output = node.coffer(&["swarm", "ca", "log", "--format", format]).assert_ok();
     let fields = |line: &str| {
         let mut fields = line.split('|').map(str::to_owned);
         std::array::from_fn(|_| fields.next().unwrap_or_default())
     };
-    said.lines().map(fields).collect()
+    output.lines().map(fields).collect()
 }
 
 fn verified(node: &Node) -> String {
@@ -40,8 +40,8 @@ fn forged_certificate_raises_an_alarm() {
     wait_until("status reports the leak", || {
         node.coffer(&["status"]).stdout.contains("root CA key has leaked")
     });
-    // A restarted manager also rejects it, although it cannot yet know whether its records are
-    // current.
+    // A restarted manager also rejects the forged certificate, even before it knows whether its
+    // node records are up to date.
     daemon.stop();
     let _daemon = node.start();
     for path in ["/coffer.v1.Managers/Keyring", "/coffer.v1.Managers/Admit"] {
@@ -50,7 +50,8 @@ fn forged_certificate_raises_an_alarm() {
     }
 }
 
-/// Each node has a limited number of renewals per ten minutes.
+/// Each node may renew its certificate only a limited number of times in ten minutes. Forged
+/// certificates must not count toward that limit.
 // Case C79.
 #[test]
 fn forged_certificates_do_not_consume_renewals() {
@@ -88,7 +89,7 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
         assert_eq!(verified(node), head);
     }
     // The certificate log survives a restart, including the parts kept only in the audit log.
-    daemons.pop().expect("three").stop();
+    daemons.pop().expect("three daemons were started").stop();
     daemons.push(nodes[2].start());
     wait_settled(&nodes);
     assert_eq!(verified(&nodes[2]), head);
@@ -98,7 +99,7 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     let gone = first[3][2].to_uppercase();
     assert!(!revoked(&nodes[0]).is_some_and(|list| list.contains(&gone)));
     demote(&nodes[0], &ids[2]);
-    daemons.pop().expect("three").stop();
+    daemons.pop().expect("three daemons were started").stop();
     wait_until("the node is removed", || {
         nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0)
     });

@@ -9,8 +9,8 @@ use tonic::Code;
 
 use super::tokens::{request, request_certificate};
 
-/// The rotation gives the real manager a new key. Connections opened before the rotation also stop
-/// working.
+/// The root rotation gives the real manager a new key. Connections that the attacker opened before
+/// the rotation also stop working.
 // Case C79.
 #[test]
 fn copied_disk_gets_no_certificate_after_root_rotation() {
@@ -25,7 +25,7 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     assert!(nodes[..2].iter().any(|node| keyring(node).is_ok()), "the copy has the peer key");
     let rotated = nodes[0].coffer(&["swarm", "ca", "--rotate", "--compromised"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
-    // The attacker simply trusts the new root CA.
+    // Give the attacker the new root certificate, which is public.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
         let copy = Impostor::with(&nodes[2], &copied).by_key_only();
@@ -44,14 +44,15 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     );
 }
 
-/// The node missed both changes, so it is indistinguishable from an attacker who has its disk.
+/// The node missed both its demotion and the root rotation, so the managers cannot tell it from an
+/// attacker who has its disk.
 // Case C79.
 #[test]
 fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes);
     let (own, copied) = (id(&nodes[2]), credentials(&nodes[2]));
-    managers.pop().expect("three").kill();
+    managers.pop().expect("three daemons were started").kill();
     let demoted = |node: &Node| node.coffer(&["node", "demote", &own]).code == Some(0);
     wait_until("the manager is demoted", || demoted(&nodes[0]));
     wait_listed(&nodes[0], &own, "Down");

@@ -1,4 +1,4 @@
-//! Raft entries that a correct manager never sends.
+//! Tests how managers handle invalid Raft entries from a compromised peer.
 
 use coffer_tests::cluster::{form, nodes};
 use coffer_tests::peers::{AppendRequest, AppendResponse, Entry, LogId, Vote};
@@ -55,8 +55,8 @@ fn assert_all_serving(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
 fn undecodable_entry_is_rejected_before_it_is_stored() {
     let Some(nodes) = nodes::<3>() else { return };
     let (impostor, mut daemons) = taken_over(&nodes);
-    // An unknown action (field 999 of a command), an unsupported feature level, an empty payload,
-    // and invalid protobuf.
+    // Try an unknown action (field 999 of a command), an unsupported feature level, an empty
+    // payload, and invalid protobuf.
     let unknown: &[u8] = &[0x12, 0x05, 0xba, 0x3e, 0x02, 0x08, 0x01];
     let level: &[u8] = &[0x12, 0x06, 0x20, 0xff, 0xff, 0xff, 0xff, 0x0f];
     for payload in [unknown, level, b"".as_slice(), b"\xff\xff\xff".as_slice()] {
@@ -80,7 +80,7 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
 fn misplaced_stale_or_oversized_entries_change_nothing() {
     let Some(nodes) = nodes::<3>() else { return };
     let (impostor, mut daemons) = taken_over(&nodes);
-    // A blank entry.
+    // The encoding of a no-op entry.
     let blank: &[u8] = &[0x0a, 0x00];
     for node in &nodes[..2] {
         let old = send(&impostor, node, &append(&impostor, 0, &[blank]));

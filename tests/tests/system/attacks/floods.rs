@@ -22,7 +22,8 @@ use super::wait_settled;
 const GROWTH_KIB: u64 = 32 << 10;
 /// The number of silent connections to keep open.
 const HALF_OPEN: usize = 3_000;
-/// The calls per connection and their total bytes, which a manager without limits would buffer.
+/// The number of large calls per connection, and their total size in bytes. A manager without
+/// limits would buffer all of it.
 const LARGE: (usize, usize) = (16, 64 << 20);
 
 fn descriptors(daemon: &Daemon) -> usize {
@@ -122,7 +123,7 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
         runtime.block_on(ask_and_never_read(port(&nodes[at])));
         runtime.block_on(open_idle_connections(port(&nodes[at])));
     }
-    // When the leader closes a connection, so does the follower that forwarded it.
+    // When the leader closes a forwarded connection, the follower must close its side too.
     wait_until("the follower hangs up", || {
         descriptors(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
     });

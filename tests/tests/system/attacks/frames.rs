@@ -80,7 +80,7 @@ fn frame_floods_use_little_memory_and_block_no_one() {
             let taken = runtime.block_on(flood);
             println!("{what} from {who}: {taken} accepted");
         }
-        // A flow-control window that never opens must stall only its own responses.
+        // A client that never opens its flow-control window must stall only its own responses.
         let stalled = runtime.block_on(async {
             let mut stream = connect_tls(&nodes[0], Arc::clone(&config)).await;
             let none = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
@@ -107,9 +107,9 @@ fn assert_no_panics(daemons: &[Daemon]) {
     }
 }
 
-/// After a valid request, this call waits indefinitely for events.
+/// A call that waits indefinitely for events if its request is valid.
 const LISTEN_SUBSCRIPTIONS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
-/// A valid request is answered at once, and the call then stays open by design.
+/// A call that responds to a valid request immediately, and then stays open.
 const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
 /// Every call on the node port must finish in time regardless of the message, and undecodable
@@ -138,7 +138,7 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
         ("too long", true, vec![0x78; PEER_MESSAGE_BYTES_MAX + 1]),
     ];
     let by_nodes =
-        |who: &CallRule| matches!(who, CallRule::Managers | CallRule::Nodes | CallRule::Anybody);
+        |who: &CallRule| matches!(who, CallRule::Managers | CallRule::Nodes | CallRule::AnyPeer);
     for (_, _, path, _) in CALLS.iter().filter(|(.., who)| by_nodes(who)) {
         let is_large = WITH_LARGE.contains(path);
         let fits = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
@@ -164,7 +164,7 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     assert_no_panics(&daemons);
 }
 
-/// An attacker whose certificate expires between connecting and sending.
+/// The label of the attacker whose certificate expires after it connects but before it sends data.
 const EXPIRED: &str = "the root CA key, with an expired certificate";
 const EXPIRES_AFTER: Duration = Duration::from_secs(4);
 

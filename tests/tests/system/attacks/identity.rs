@@ -12,7 +12,7 @@ fn code(answer: Result<Vec<u8>, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// Asserts that each node in `by` rejects every call except those open to `may`.
+/// Asserts that each node in `by` rejects every call whose access rule is not in `may`.
 fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
     for (_, _, path, who) in CALLS.iter().filter(|(.., who)| !may.contains(who)) {
         for node in by {
@@ -25,7 +25,8 @@ fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
     }
 }
 
-/// The certificate still says manager, but the record says worker and is eventually removed.
+/// The node's certificate still has the manager role, but its node record is changed to worker and
+/// then removed.
 // Cases 11, 13, 14, 47.
 #[test]
 fn demoted_or_removed_node_cannot_make_manager_calls() {
@@ -33,11 +34,11 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
-    // A manager may not act as an operator either.
+    // Even a current manager may not make the calls that are reserved for users.
     assert_shut_out(
         &impostor,
         &[&nodes[0]],
-        &[CallRule::Managers, CallRule::Nodes, CallRule::Certified, CallRule::Anybody],
+        &[CallRule::Managers, CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer],
     );
     nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
     let left = [&nodes[0], &nodes[1]];
@@ -46,7 +47,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
         // A read brings this manager up to date.
         listed(node, &impostor.id());
     }
-    assert_shut_out(&impostor, &left, &[CallRule::Nodes, CallRule::Certified, CallRule::Anybody]);
+    assert_shut_out(&impostor, &left, &[CallRule::Nodes, CallRule::Certified, CallRule::AnyPeer]);
     for node in left {
         let admitted = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
         assert_eq!(admitted, Code::PermissionDenied);
@@ -57,7 +58,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     for node in left {
         assert!(listed(node, &impostor.id()).is_empty());
     }
-    assert_shut_out(&impostor, &left, &[CallRule::Anybody]);
+    assert_shut_out(&impostor, &left, &[CallRule::AnyPeer]);
 }
 
 // Case 12.

@@ -15,10 +15,10 @@ def read(name):
 
 
 def lint(program, *args):
-    said = io.StringIO()
-    with contextlib.redirect_stdout(said):
+    output = io.StringIO()
+    with contextlib.redirect_stdout(output):
         program.main(list(args))
-    for finding in re.findall(r"^\s+(\S+) \([A-Z]+\)", said.getvalue(), re.M):
+    for finding in re.findall(r"^\s+(\S+) \([A-Z]+\)", output.getvalue(), re.M):
         print("finding", finding)
 
 
@@ -27,7 +27,7 @@ policy = verification.PolicyBuilder().store(verification.Store([root]))
 policy.build_client_verifier().verify(leaf, [])
 policy.build_server_verifier(x509.DNSName("swarm-manager")).verify(leaf, [])
 assert x509.load_pem_x509_crl(read("crl.pem")).is_signature_valid(root.public_key())
-print("cryptography believes it")
+print("cryptography accepts the certificates and the CRL")
 lint(lint_pkix_cert, "lint", "root.pem")
 lint(lint_pkix_cert, "lint", "leaf.pem")
 lint(lint_crl, "lint", "-t", "CRL", "-p", "PKIX", "crl.pem")

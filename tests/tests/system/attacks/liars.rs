@@ -1,4 +1,5 @@
-//! Managers that lie after their removal, or prepare for it while they are still members.
+//! Tests malicious managers that send false information after their removal, or that plant keys
+//! while they are still members.
 
 use std::time::Instant;
 
@@ -59,7 +60,7 @@ fn read_index(impostor: &Impostor, to: &Node) -> Code {
 }
 
 #[test]
-fn two_liars_can_neither_lead_nor_provoke_forced_recovery() {
+fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
     let Some(nodes) = nodes::<5>() else { return };
     let (_daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     let victim = &nodes[2];
@@ -83,7 +84,7 @@ fn two_liars_can_neither_lead_nor_provoke_forced_recovery() {
 
 // Cases 13, 47.
 #[test]
-fn liar_cannot_shorten_the_startup_probe() {
+fn lying_manager_cannot_shorten_the_startup_probe() {
     let Some(nodes) = nodes::<4>() else { return };
     let (daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     daemons.into_iter().for_each(Daemon::kill);
@@ -139,7 +140,7 @@ fn planted_data_key_is_unused_after_manager_removal() {
 }
 
 #[test]
-fn a_follower_cannot_change_another_managers_seat() {
+fn follower_cannot_change_another_managers_peer_keys() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     wait_settled(&nodes);

@@ -14,7 +14,8 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 
 use super::{assert_serving, wait_settled};
 
-/// Several times a manager's limit on concurrent handshakes.
+/// The default number of connections. It is several times a manager's limit on concurrent
+/// handshakes.
 const STORM: usize = 800;
 /// The environment variable that overrides the connection count, for example with 10,000.
 const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
@@ -109,7 +110,8 @@ fn daemon_recovers_from_descriptor_exhaustion() {
         taken.extend(UnixStream::connect(node.socket()));
         open() >= DESCRIPTORS
     });
-    // The previous connection may have taken the last descriptor, so only the next one fails.
+    // Keep connecting. The last connection may have taken the final descriptor, in which case only
+    // the next accept fails.
     wait_until("the daemon logs the failed accept", || {
         let says_so = daemon.log().contains("cannot accept a connection");
         if !says_so {

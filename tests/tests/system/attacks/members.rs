@@ -78,7 +78,7 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
     wait_until("the follower has the secret", || names(forced) == "before\n");
     let forced_id = id(forced);
     let old = [Impostor::of(forced), Impostor::of(stays[0])];
-    // The command is refused while the others answer.
+    // Pause the other managers, because the command is rejected while they respond.
     let others = [&daemons[lead], &daemons[(lead + 2) % 3]];
     others.iter().for_each(|daemon| daemon.signal(Signal::STOP));
     forced.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
@@ -143,7 +143,7 @@ fn newer_manager_is_compatible_and_can_be_downgraded() {
         daemons[lead].take().unwrap().kill();
         daemons[lead] = Some(nodes[lead].start());
     }
-    // Downgrade the manager.
+    // Simulate a downgrade by restarting the manager, which then reports its real version.
     daemons[2].take().unwrap().kill();
     daemons[2] = Some(nodes[2].start());
     wait_until("all managers show the original version", || {

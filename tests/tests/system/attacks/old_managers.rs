@@ -69,7 +69,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
     let elsewhere = ClusterId::from_entropy([6; 17]);
     let forged = [
         stolen.manager(own.cluster.as_str(), unknown.as_str()),
-        // A manager of another cluster under the same root.
+        // A certificate from the same root CA for a manager of a different cluster.
         stolen.manager(elsewhere.as_str(), own.node.as_str()),
     ];
     for (credentials, raft_id) in forged.iter().zip([77, own.raft_id]) {
@@ -85,7 +85,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
         nodes.iter().any(|node| node.coffer(&["status"]).stdout.contains("root CA key has leaked"))
     });
     // A manager that was offline does not trust the attacker either.
-    daemons.pop().expect("three").stop();
+    daemons.pop().expect("three daemons were started").stop();
     let _daemon = nodes[2].start();
     let impostor = Impostor::with(&nodes[1], &forged[0]);
     assert_all_calls_denied(&impostor, &nodes[2], 77);
@@ -95,8 +95,8 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
 }
 
 /// The attacker was removed while another manager was offline, so that manager's records still list
-/// it. If trusted there, the attacker could lead that manager and use its vote to take over the
-/// cluster.
+/// it. If that manager trusted it, the attacker could become its leader and use its vote to take
+/// over the cluster.
 // Cases 13, 47.
 #[test]
 fn removed_manager_cannot_lead_a_manager_that_was_offline() {
@@ -111,7 +111,8 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     daemons[3].take().expect("the daemon is running").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
     nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
-    // The attacker reports no changes, as a manager running an older version would.
+    // The attacker's server implements no calls, so it looks like a manager that runs an older
+    // version.
     let _false = Impostor::serve(&disk, gone.address().expect("the node has an address"), &[]);
     daemons[2] = Some(off.start());
     let envelope = impostor.envelope(off);
@@ -148,12 +149,13 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     });
     daemon.stop();
     demote(&nodes[0], &gone_id);
-    managers.pop().expect("two").kill();
+    managers.pop().expect("two daemons were started").kill();
     let addr = gone.address().expect("the node has an address");
     let answers = [(SESSION, Vec::new())];
     let false_manager = Impostor::serve(&disk, addr, &answers);
     for _ in 0..4 {
-        // The worker picks its first manager at random.
+        // Restart the worker several times, because it picks the first manager to contact at
+        // random.
         let daemon = worker.start();
         wait_until("the worker has a session", || worker.coffer(&["status"]).code == Some(0));
         daemon.stop();
@@ -162,7 +164,7 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     assert!(heard.iter().all(|path| path == LIST), "{heard:?} {worker_id:?}");
 }
 
-/// This includes the old root CA key, which is on every manager's disk.
+/// The old root CA key is on every manager's disk, so it must become useless too.
 // Case C79.
 #[test]
 fn removed_managers_disk_is_useless_after_root_rotation() {
@@ -176,7 +178,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let (gone, own) = (&nodes[1], membership(&nodes[0]));
     let (gone_id, disk) = (id(gone), Impostor::of(gone));
     demote(&nodes[0], &gone_id);
-    managers.pop().expect("two").kill();
+    managers.pop().expect("two daemons were started").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
     nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     assert!(asks(&nodes[0]), "status should recommend a rotation until one is done");
@@ -184,7 +186,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     assert!(!asks(&nodes[0]));
     let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
     for impostor in [&disk, &Impostor::with(&nodes[0], &forged)] {
-        // Even the handshake fails.
+        // The TLS handshake must fail, before the call is even checked for permission.
         let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("the call is rejected");
         assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");
     }
@@ -194,15 +196,16 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     );
 }
 
-/// The attacker controls the network and has a valid certificate.
+/// The attacker has a valid manager certificate, and redirects the joining node's later connections
+/// to itself.
 // Case C47.
 #[test]
-fn join_token_is_sent_only_to_the_first_manager() {
+fn join_token_is_not_sent_to_a_substituted_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes[..2]);
     let (gone, disk) = (&nodes[1], credentials(&nodes[1]));
     demote(&nodes[0], &id(gone));
-    managers.pop().expect("two").kill();
+    managers.pop().expect("two daemons were started").kill();
     let addr = gone.address().expect("the node has an address").to_owned();
     let false_manager = Impostor::serve(&disk, &addr, &[]);
     let honest = nodes[0].address().expect("the node has an address").to_owned();
@@ -219,7 +222,8 @@ fn join_token_is_sent_only_to_the_first_manager() {
     assert_eq!(joined.code, Some(1), "{joined:?}");
     assert!(joined.stderr.contains("has an unknown key"), "{joined:?}");
     assert!(count.load(Ordering::SeqCst) > 1, "the node was never routed to the second manager");
-    // The node only asks whether this is a newer key of the first manager. It reveals nothing.
+    // The node only asks for the manager list, to check whether the first manager has rotated its
+    // key. It sends no token.
     let heard = false_manager.received();
     assert!(heard.iter().all(|path| path == LIST), "{heard:?}");
 }

@@ -16,8 +16,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::wait_settled;
 
-/// How quickly managers must close the connections. On a busy machine, the test may notice one of
-/// the two closes late.
+/// How quickly managers must close the connections. On a busy machine the test may be slow to
+/// notice, so only one of the connections has to meet this limit.
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Connects to each node in `to` with a node certificate.

@@ -22,9 +22,9 @@ fn check_with_openssl(node: &Node, root: &Path) -> bool {
     for name in ["swarm-manager", "swarm-ca"] {
         let strict = ["-x509_strict", "-purpose", "sslserver", "-verify_hostname", name];
         let Some(shaken) = handshake(node, root, &strict) else { return false };
-        let said = String::from_utf8_lossy(&shaken.stdout);
-        assert!(said.contains("Verification: OK"), "{shaken:?}");
-        assert!(said.contains("TLSv1.3") && said.contains("ALPN protocol: h2"), "{said}");
+        let output = String::from_utf8_lossy(&shaken.stdout);
+        assert!(output.contains("Verification: OK"), "{shaken:?}");
+        assert!(output.contains("TLSv1.3") && output.contains("ALPN protocol: h2"), "{output}");
     }
     let other = ["-x509_strict", "-verify_hostname", "swarm-worker"];
     let refused = handshake(node, root, &other).expect("openssl is installed");

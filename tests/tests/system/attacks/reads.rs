@@ -8,7 +8,8 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 use super::{assert_serving, wait_settled};
 
-/// Enough data to exceed a manager's in-memory log cache several times over.
+/// The number of secrets. Together they are several times larger than a manager's in-memory log
+/// cache.
 const SECRETS: usize = 12;
 const SECRET_BYTES: usize = 500_000;
 const BLOCK: u64 = 4096;

@@ -13,7 +13,7 @@ use coffer_tests::{Node, Operator, skipped, wait_until};
 fn assert_root_only(operator: &Operator, args: &[&str]) {
     let run = operator.coffer(args);
     let is_refused = run.code == Some(1) && run.stderr.contains("only root may");
-    // Join tokens and unlock keys start with this prefix.
+    // Check that no join token or unlock key is printed. Both start with "SWM".
     assert!(is_refused && !run.stdout.contains("SWM"), "{args:?}: {run:?}");
 }
 
@@ -66,7 +66,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
         assert!(swarm.contains("only root may see the managers' join token"), "{swarm}");
         assert!(!swarm.contains(&of_managers), "the managers' token is shown");
 
-        // Everything else is still allowed.
+        // Commands that cannot escalate privileges are still allowed.
         assert_eq!(operator.coffer(&["swarm", "join-token", "-q", "worker"]).word(), of_workers);
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
         operator.coffer(&["node", "update", "--availability", "pause", &worker]).assert_ok();
@@ -103,8 +103,8 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     let hint = format!("coffer node confirm {liar}");
     wait_until("the task shows the hint", || docker(manager, "/v1.41/tasks").contains(&hint));
     assert_eq!(manager.coffer(&["node", "ps", "-q", &liar]).assert_ok(), "");
-    let said = manager.coffer(&["node", "confirm", &liar]).assert_ok();
-    assert_eq!(said, format!("Node {liar} is confirmed as {hostname}.\n"));
+    let output = manager.coffer(&["node", "confirm", &liar]).assert_ok();
+    assert_eq!(output, format!("Node {liar} is confirmed as {hostname}.\n"));
     manager.logs_with("db", "value");
 }
 
@@ -131,7 +131,7 @@ fn only_root_can_reach_the_proxied_docker_engine() {
     for path in ["/v1.41/containers/json", "/containers/json", "/images/../volumes", "/exec/a/json"]
     {
         assert!(docker(&node, path).ends_with("engine"), "{path}");
-        let said = operator.run_as(|node| docker(node, path));
-        assert!(said.contains("none is available to you on this node"), "{path}: {said}");
+        let output = operator.run_as(|node| docker(node, path));
+        assert!(output.contains("none is available to you on this node"), "{path}: {output}");
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots that a correct manager never sends.
+//! Tests how managers handle invalid snapshots from a compromised peer.
 
 use std::collections::HashMap;
 use std::fs;
@@ -115,7 +115,7 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
             let answer = impostor.send(node, SNAPSHOT, pieces);
             println!(
                 "{what}: {}",
-                answer.as_ref().map_or_else(ToString::to_string, |_| "taken".to_owned())
+                answer.as_ref().map_or_else(ToString::to_string, |_| "accepted".to_owned())
             );
             assert!(answer.is_err(), "{what}");
         }

@@ -107,32 +107,34 @@ fn third_party_tools_accept_manager_certificates_and_tls() {
     let _daemon = node.start_cluster();
     let at = node.scratch().path("judged");
     fs::create_dir(&at).expect("the directory can be created");
-    let judges = TlsTools { programs, modules, node: &node, at };
-    let write =
-        |name, text: String| fs::write(judges.at.join(name), text).expect("the file is writable");
+    let tls_tools = TlsTools { programs, modules, node: &node, at };
+    let write = |name, text: String| {
+        fs::write(tls_tools.at.join(name), text).expect("the file is writable")
+    };
     write("root.pem", node.coffer(&["swarm", "ca"]).assert_ok());
     write("crl.pem", node.coffer(&["swarm", "ca", "crl"]).assert_ok());
     write("leaf.pem", credentials(&node).chain);
-    let scan = begin_scan(&judges);
-    check_with_gnutls(&judges);
-    check_with_nss(&judges);
-    check_with_python(&judges);
-    sslyze_finds_nothing(&judges);
-    end_scan(&judges, scan);
-    cfssl_signs(&judges);
+    let scan = begin_scan(&tls_tools);
+    check_with_gnutls(&tls_tools);
+    check_with_nss(&tls_tools);
+    check_with_python(&tls_tools);
+    sslyze_finds_nothing(&tls_tools);
+    end_scan(&tls_tools, scan);
+    cfssl_signs(&tls_tools);
 }
 
-fn check_with_gnutls(judges: &TlsTools<'_>) {
+fn check_with_gnutls(tls_tools: &TlsTools<'_>) {
     for (name, is_trusted) in [("swarm-manager", true), ("swarm-ca", true), ("swarm-worker", false)]
     {
         let args = ["--verify", "--load-ca-certificate", "root.pem", "--infile", "leaf.pem"];
-        let verdict = judges.ask("certtool", &[&args[..], &["--verify-hostname", name]].concat());
+        let verdict =
+            tls_tools.ask("certtool", &[&args[..], &["--verify-hostname", name]].concat());
         assert_eq!(verdict.0, is_trusted, "{name}: {}", verdict.1);
     }
-    let (ip, port) = judges.address();
+    let (ip, port) = tls_tools.address();
     let args = ["--x509cafile", "root.pem", "--verify-hostname=swarm-manager", "--alpn=h2"];
     let shake = |more: &[&str]| {
-        judges.ask("gnutls-cli", &[&args[..], &["-p", port], more, &[ip]].concat()).1
+        tls_tools.ask("gnutls-cli", &[&args[..], &["-p", port], more, &[ip]].concat()).1
     };
     let shaken = shake(&[]);
     for part in ["The certificate is trusted", "(TLS1.3-X.509)", "Application protocol: h2"] {
@@ -142,25 +144,25 @@ fn check_with_gnutls(judges: &TlsTools<'_>) {
     assert!(!older.contains("Handshake was completed"), "{older}");
 }
 
-fn check_with_nss(judges: &TlsTools<'_>) {
+fn check_with_nss(tls_tools: &TlsTools<'_>) {
     let store = ["-d", "sql:."];
     for args in [
         &["-N", "--empty-password"][..],
         &["-A", "-n", "root", "-t", "CT,C,C", "-i", "root.pem"],
         &["-A", "-n", "leaf", "-t", ",,", "-i", "leaf.pem"],
     ] {
-        let done = judges.ask("certutil", &[args, &store].concat());
+        let done = tls_tools.ask("certutil", &[args, &store].concat());
         assert!(done.0, "{done:?}");
     }
     for (purpose, is_trusted) in [("V", true), ("C", true), ("L", false)] {
         let args = ["-V", "-e", "-n", "leaf", "-u", purpose];
-        let verdict = judges.ask("certutil", &[&args[..], &store].concat());
+        let verdict = tls_tools.ask("certutil", &[&args[..], &store].concat());
         assert_eq!(verdict.0, is_trusted, "as {purpose}: {}", verdict.1);
     }
 }
 
-fn check_with_python(judges: &TlsTools<'_>) {
-    let (is_done, text) = judges.python(include_str!("judge.py"), &[]);
+fn check_with_python(tls_tools: &TlsTools<'_>) {
+    let (is_done, text) = tls_tools.python(include_str!("judge.py"), &[]);
     assert!(is_done && text.contains("pkilint is done"), "{text}");
     let found = text.lines().filter_map(|line| line.strip_prefix("finding "));
     let new: Vec<_> =
@@ -168,14 +170,14 @@ fn check_with_python(judges: &TlsTools<'_>) {
     assert!(new.is_empty(), "{new:?}\n{text}");
 }
 
-fn sslyze_finds_nothing(judges: &TlsTools<'_>) {
+fn sslyze_finds_nothing(tls_tools: &TlsTools<'_>) {
     let versions = ["--sslv2", "--sslv3", "--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3"];
     let others = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
     let whom = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
-    let address = judges.node.address().expect("the node has an address");
+    let address = tls_tools.node.address().expect("the node has an address");
     let args = [&versions[..], &others, &whom, &[address]].concat();
-    let (_, text) = judges.python(include_str!("scan.py"), &args);
-    let report = read(&judges.at.join("sslyze.json"));
+    let (_, text) = tls_tools.python(include_str!("scan.py"), &args);
+    let report = read(&tls_tools.at.join("sslyze.json"));
     let found = &report["server_scan_results"][0]["scan_result"];
     for older in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
         let version = &found[format!("{older}_cipher_suites")]["result"];
@@ -202,20 +204,20 @@ fn read(path: &Path) -> Value {
 }
 
 /// Starts testssl.sh in the background, because it spends most of its time waiting.
-fn begin_scan(judges: &TlsTools<'_>) -> Child {
+fn begin_scan(tls_tools: &TlsTools<'_>) -> Child {
     // testssl.sh refuses to run without a DNS lookup tool, even though it will not use one.
-    let tools = judges.at.join("tools");
+    let tools = tls_tools.at.join("tools");
     fs::create_dir(&tools).expect("the directory can be created");
     std::os::unix::fs::symlink("/bin/false", tools.join("host"))
         .expect("the symlink can be created");
     let mut path = tools.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
-    let (ip, port) = judges.address();
+    let (ip, port) = tls_tools.address();
     let is_whole = std::env::var_os("COFFER_TESTSSL").is_some();
-    let mut testssl = judges.command("testssl");
+    let mut testssl = tls_tools.command("testssl");
     testssl.env_remove("LD_LIBRARY_PATH").env("PATH", path);
-    testssl.env("TESTSSL_INSTALL_DIR", judges.programs.join("etc/testssl"));
+    testssl.env("TESTSSL_INSTALL_DIR", tls_tools.programs.join("etc/testssl"));
     testssl.args(if is_whole { FULL } else { QUICK });
     testssl.args(["--quiet", "--warnings", "off", "--color", "0", "--add-ca", "root.pem"]);
     testssl.args(["--ip", ip, "--nodns", "none", "--jsonfile", "testssl.json"]);
@@ -223,9 +225,9 @@ fn begin_scan(judges: &TlsTools<'_>) -> Child {
     testssl.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("testssl.sh starts")
 }
 
-fn end_scan(judges: &TlsTools<'_>, mut scan: Child) {
+fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
     scan.wait().expect("testssl.sh exits");
-    let report = read(&judges.at.join("testssl.json"));
+    let report = read(&tls_tools.at.join("testssl.json"));
     let found = report.as_array().expect("the report is a list");
     let text = |one: &Value, field: &str| one[field].as_str().unwrap_or_default().to_owned();
     for (version, expected) in [
@@ -259,7 +261,7 @@ impl Drop for ServerProcess {
 }
 
 /// Uses the real CFSSL server as an external CA.
-fn cfssl_signs(judges: &TlsTools<'_>) {
+fn cfssl_signs(tls_tools: &TlsTools<'_>) {
     const MAKE: &str = r#"set -e
         openssl ecparam -name prime256v1 -genkey -noout -out ca.key
         openssl req -x509 -new -key ca.key -days 3650 -subj /CN=external -out ca.pem \
@@ -269,34 +271,42 @@ fn cfssl_signs(judges: &TlsTools<'_>) {
             "profiles":{"CA":{"expiry":"8760h","usages":["cert sign","crl sign"],
             "ca_constraint":{"is_ca":true}}}}}' > config.json
         "$0" gencert -ca ca.pem -ca-key ca.key server.json | "$0"json -bare server"#;
-    let mut make = judges.command("cfssl");
+    let mut make = tls_tools.command("cfssl");
     let cfssl = make.get_program().to_owned();
     make = Command::new("sh");
-    let (ip, _) = judges.address();
-    make.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&judges.at);
+    let (ip, _) = tls_tools.address();
+    make.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.at);
     let made = combined_output(make.output().expect("the shell starts"));
     assert!(made.0, "{}", made.1);
     // The port is free because no other test uses this address.
     let port = "8888";
-    let mut server = judges.command("cfssl");
+    let mut server = tls_tools.command("cfssl");
     server.args(["serve", "-address", ip, "-port", port, "-ca", "ca.pem", "-ca-key", "ca.key"]);
     server.args(["-tls-cert", "server.pem", "-tls-key", "server-key.pem"]);
     server.args(["-config", "config.json"]);
-    let log = fs::File::create(judges.at.join("cfssl.log")).expect("the log file can be created");
+    let log =
+        fs::File::create(tls_tools.at.join("cfssl.log")).expect("the log file can be created");
     let _served =
         ServerProcess(server.stdout(Stdio::null()).stderr(log).spawn().expect("cfssl starts"));
     wait_until("cfssl is listening", || {
         std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok()
     });
-    let root = judges.at.join("ca.pem");
+    let root = tls_tools.at.join("ca.pem");
     let root = root.to_str().expect("test paths are UTF-8");
     let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
-    let run =
-        judges.node.coffer(&["swarm", "ca", "--rotate", "--ca-cert", root, "--external-ca", &url]);
+    let run = tls_tools.node.coffer(&[
+        "swarm",
+        "ca",
+        "--rotate",
+        "--ca-cert",
+        root,
+        "--external-ca",
+        &url,
+    ]);
     assert_eq!(run.code, Some(0), "{run:?}");
-    let shown = judges.node.coffer(&["swarm", "ca", "bundle"]).assert_ok();
+    let shown = tls_tools.node.coffer(&["swarm", "ca", "bundle"]).assert_ok();
     assert_eq!(shown, fs::read_to_string(root).expect("ca.pem exists"));
-    let left = judges.node.coffer(&["swarm", "ca", "--rotate"]);
+    let left = tls_tools.node.coffer(&["swarm", "ca", "--rotate"]);
     let is_vouched = !left.stdout.contains("cannot be cross-signed");
     assert!(left.code == Some(0) && is_vouched, "CFSSL should cross-sign the new root: {left:?}");
 }

@@ -93,7 +93,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
         // Repeat the request after the token is used up.
         let again = request_certificate(&by, &nodes[0], csr, &token);
         let Ok(id) = &again else {
-            assert_no_token(again, "one too many");
+            assert_no_token(again, "the token is used up");
             continue;
         };
         for answer in answers {
@@ -122,10 +122,10 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
         |text: &str, why| assert_no_token(request_certificate(&by, node, &request(), text), why);
     let lasting = token(node, "manager");
     let (end, other) = lasting.split_at(lasting.len() - 25);
-    shown(&format!("{end}{}", other.chars().rev().collect::<String>()), "another secret");
-    shown(&format!("SWMTKN-1-{}-{other}", "1".repeat(50)), "another root");
-    shown(&lasting.to_uppercase(), "in capitals");
-    shown(&lasting[..lasting.len() - 1], "cut");
+    shown(&format!("{end}{}", other.chars().rev().collect::<String>()), "wrong secret");
+    shown(&format!("SWMTKN-1-{}-{other}", "1".repeat(50)), "wrong root digest");
+    shown(&lasting.to_uppercase(), "uppercase");
+    shown(&lasting[..lasting.len() - 1], "truncated");
 
     let short = create(node, &["--ttl", "1s"]);
     wait_until("the token expires", || listed(node, "{{.Status}}") == "expired");
@@ -156,8 +156,8 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     }
 }
 
-/// A leader without a majority can still sign, but the certificate is not trusted until the other
-/// managers have stored it.
+/// A leader without a majority can still sign a certificate, but must not issue it until the other
+/// managers have recorded it.
 // Cases C19, C20.
 #[test]
 fn no_certificate_is_issued_without_a_majority() {

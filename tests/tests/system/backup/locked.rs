@@ -1,4 +1,4 @@
-//! Restoring a cluster that has autolock.
+//! Tests restoring a backup of a cluster that has autolock enabled.
 
 use coffer_tests::wire::Wire;
 use coffer_tests::{Node, wait_until};
@@ -8,9 +8,9 @@ use crate::lock::run_unread;
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
-fn key_in(said: &str) -> String {
-    let key = said.split_whitespace().find(|word| word.starts_with("SWMKEY-1-"));
-    key.unwrap_or_else(|| panic!("no unlock key in {said:?}")).to_owned()
+fn key_in(output: &str) -> String {
+    let key = output.split_whitespace().find(|word| word.starts_with("SWMKEY-1-"));
+    key.unwrap_or_else(|| panic!("no unlock key in {output:?}")).to_owned()
 }
 
 fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
@@ -28,9 +28,9 @@ fn restored_cluster_gets_a_new_unlock_key() {
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
 
     let other = new.start();
-    let said = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
-    assert!(said.contains("The unlock key has also been rotated."), "{said}");
-    let after = key_in(&said);
+    let output = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
+    assert!(output.contains("The unlock key has also been rotated."), "{output}");
+    let after = key_in(&output);
     assert_ne!(after, before);
     assert_eq!(new.coffer(&["swarm", "unlock-key", "-q"]).assert_ok().trim(), after);
     other.stop();

@@ -88,8 +88,8 @@ fn follower_takes_backups_and_keeps_the_newest() {
         file(&nodes[0], "other.txt", OTHER.as_bytes()),
     );
     let newest = newest.to_str().unwrap();
-    let said = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
-    assert!(said.contains("1 secret,"), "{said}");
+    let output = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
+    assert!(output.contains("1 secret,"), "{output}");
     assert_ne!(nodes[0].coffer(&["backup", "verify", "-i", &other, newest]).code, Some(0));
     let bytes = fs::read(newest).unwrap();
     assert!(!bytes.windows(22).any(|window| window == b"a secret that is saved"));

@@ -28,19 +28,19 @@ fn refused(node: &Node, command: Command, text: &str) {
 fn unreachable_daemon_error_includes_socket_and_hint() {
     let Some(node) = Node::for_test() else { return };
     let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
-    let said = |reason: &str, advice: &str| {
+    let output = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
     };
-    node.coffer(&["secret", "ls"]).refused(&said("no such socket", start));
+    node.coffer(&["secret", "ls"]).refused(&output("no such socket", start));
     node.start_cluster().kill();
-    node.coffer(&["secret", "ls"]).refused(&said("connection refused", start));
+    node.coffer(&["secret", "ls"]).refused(&output("connection refused", start));
     fs::remove_file(node.socket()).unwrap();
     fs::write(node.socket(), "").unwrap();
     let elsewhere = "pass the path to cofferd's socket with -H";
-    node.coffer(&["secret", "ls"]).refused(&said("it is not a socket", elsewhere));
+    node.coffer(&["secret", "ls"]).refused(&output("it is not a socket", elsewhere));
     fs::remove_file(node.socket()).unwrap();
     node.start().stop();
-    node.coffer(&["secret", "ls"]).refused(&said("no such socket", start));
+    node.coffer(&["secret", "ls"]).refused(&output("no such socket", start));
 }
 
 // Case 36.
@@ -110,7 +110,7 @@ fn state_directory_locked_by_another_daemon_is_rejected() {
     daemon.stop();
 }
 
-/// This happens on a host that is already a Docker Swarm manager.
+/// The node port is typically in use when the host is already a Docker Swarm manager.
 #[test]
 fn port_conflict_names_the_process_and_suggests_a_fix() {
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
@@ -121,14 +121,14 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
     let taken = TcpListener::bind(&address).unwrap();
     let daemon = node.start();
     let run = node.coffer(&["swarm", "init"]);
-    for part in [format!("{address} is taken").as_str(), &holder, "--listen-addr"] {
+    for part in [format!("{address} is already in use").as_str(), &holder, "--listen-addr"] {
         assert!(run.code == Some(1) && run.stderr.contains(part), "{part}: {run:?}");
     }
     drop(taken);
     node.coffer(&["swarm", "init"]).assert_ok();
     daemon.stop();
     let _taken = TcpListener::bind(&address).unwrap();
-    refused(&node, node.cofferd(), &format!("{address} is taken"));
+    refused(&node, node.cofferd(), &format!("{address} is already in use"));
 }
 
 #[test]

@@ -27,11 +27,11 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     let daemon = start_with_trace_logs(node, "text");
     node.coffer(&["swarm", "init"]).assert_ok();
     let value = |at: usize| markers[at].text().as_bytes();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let mut run = |args: &[&str], at: usize| {
         let run = node.coffer_reading(args, value(at));
-        said.push(run.stdout);
-        said.push(run.stderr);
+        output.push(run.stdout);
+        output.push(run.stderr);
         run.code
     };
     assert_eq!(run(&["secret", "create", "db", "-"], 0), Some(0));
@@ -45,7 +45,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     ] {
         assert_eq!(run(refused, 3), Some(1), "{refused:?}");
     }
-    // The user's own copy goes in a separate directory, which is not searched.
+    // Put the input file in a separate directory, which is not searched for leaks.
     let own = Scratch::new();
     let file = format!("db={}", own.file("value", value(4)).display());
     assert_eq!(run(&["secret", "rotate", &file], 4), Some(0));
@@ -57,7 +57,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
         assert_eq!(run(read, 5), Some(0));
     }
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
-    let all = format!("{audit}{}{}", said.concat(), daemon.log());
+    let all = format!("{audit}{}{}", output.concat(), daemon.log());
     assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(all.as_bytes())));
     assert_no_leaks(node, markers, "after rotating");

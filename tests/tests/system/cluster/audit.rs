@@ -11,7 +11,7 @@ fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
 }
 
 #[test]
-fn audit_finds_readers_of_removed_secret_and_reports_unreachable_nodes() {
+fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
     if !coffer_tests::node::is_root() || !Path::new("/dev/fuse").exists() {
         return coffer_tests::skipped("needs root and FUSE to record opens");
     }
@@ -34,8 +34,8 @@ fn audit_finds_readers_of_removed_secret_and_reports_unreachable_nodes() {
         "audit reads DB --records --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
     for asked in [leader, follower] {
         wait_until("each read is listed once", || {
-            let said = coffer(asked, reads).stdout;
-            said.split_once('\n').is_some_and(|(given, rest)| {
+            let printed = coffer(asked, reads).stdout;
+            printed.split_once('\n').is_some_and(|(given, rest)| {
                 given.contains("CreateService")
                     && rest == "open,web,db\n/coffer.v1.Secrets/Read,,db\n"
             })

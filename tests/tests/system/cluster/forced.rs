@@ -32,17 +32,18 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     assert!(listed(left, &old).starts_with("Down"), "{}", listed(left, &old));
     assert_eq!(voters(left), 1);
     assert_eq!(back.coffer(&["swarm", "leave", "--force"]).word(), "Node left the swarm.");
-    let said = join(back, left, &token(left, "manager")).word();
-    assert_eq!(said, "This node joined a swarm as a manager.");
+    let output = join(back, left, &token(left, "manager")).word();
+    assert_eq!(output, "This node joined a swarm as a manager.");
     assert_ne!(id(back), old);
     assert_eq!(back.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "kept\nnew\n");
     assert!(left.coffer(&["audit", "verify"]).assert_ok().contains("chain intact"));
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }
 
-/// The remaining follower still hears from the leader, but that must not block the command.
+/// The remaining follower still receives the leader's heartbeats, but that must not block the
+/// command.
 #[test]
-fn minority_leader_with_a_follower_can_force_new_cluster() {
+fn leader_without_quorum_can_force_a_new_cluster() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let leads = leader(&nodes.each_ref());

@@ -48,7 +48,8 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     let mut daemon = node.start_cluster();
     let task = interrupt(&node, &["swarm", "leave", "--force"]);
     daemon.signal(Signal::TERM);
-    // Other calls are aborted after two seconds.
+    // At shutdown, ordinary calls are aborted after two seconds, but the daemon must wait for this
+    // one.
     holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_exited());
     task.signal(Signal::KILL).unwrap();
     daemon.stop();
@@ -56,7 +57,7 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     node.coffer(&["swarm", "leave"]).refused_by_daemon("This node is not part of a swarm");
 }
 
-/// The route first looks the service up and then removes it.
+/// The handler takes two steps: it looks up the service, and then removes it.
 #[test]
 fn an_interrupted_docker_request_finishes() {
     let Some(nodes) = nodes::<2>() else { return };
@@ -67,7 +68,7 @@ fn an_interrupted_docker_request_finishes() {
     client.write_all(b"DELETE /services/web HTTP/1.1\r\nHost: d\r\n\r\n").unwrap();
     wait_until("reads wait for a majority", || node.coffer(&["status"]).code == Some(2));
     drop(client);
-    // The daemon polls for disconnected Docker clients.
+    // Wait long enough for the daemon to notice the disconnect, which it detects by polling.
     let has_no_majority = || node.coffer(&["status"]).code == Some(2);
     holds_for("the request waits", Duration::from_secs(3), has_no_majority);
     daemons[1].signal(Signal::CONT);

@@ -67,8 +67,8 @@ fn join_with_wrong_token_is_rejected() {
     let offline_node = Node::for_test().map(Node::with_address);
     let run = join(new, offline_node.as_ref().unwrap(), &good);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
-    let said = join(new, first, &token(first, "manager")).word();
-    assert_eq!(said, "This node joined a swarm as a manager.");
+    let output = join(new, first, &token(first, "manager")).word();
+    assert_eq!(output, "This node joined a swarm as a manager.");
     wait_until("both managers are voters", || voters(first) == 2);
 }
 

@@ -14,8 +14,8 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;
     for by in &nodes {
-        let said = by.coffer(&["swarm", "rotate-keys"]).assert_ok();
-        assert!(said.trim_end().ends_with("the old keys are destroyed."), "{said}");
+        let output = by.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        assert!(output.trim_end().ends_with("the old keys are destroyed."), "{output}");
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {
             assert_eq!(shown(node), "c2hvd24=\n");

@@ -1,4 +1,4 @@
-//! Leaders that die, are stopped, are frozen or lose their majority.
+//! Tests leaders that are killed, stopped or frozen, or that lose their majority.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -65,7 +65,7 @@ fn idle_managers_keep_reporting_the_leader() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     let quiet_since = Instant::now();
-    // Reads append nothing to the log, so followers receive only heartbeats.
+    // Only read for a while. Reads append nothing to the log, so followers receive only heartbeats.
     while quiet_since.elapsed() < SILENCE + SILENCE / 2 {
         leader_of(&[&nodes[0]]);
     }

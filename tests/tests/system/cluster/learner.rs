@@ -9,7 +9,7 @@ use coffer_tests::wait::StopOnDrop;
 use coffer_tests::wire::field;
 use coffer_tests::{Wire, wait_until};
 
-/// About 40 MB of values.
+/// The number of secrets, which add up to about 40 MB.
 const SECRETS: usize = 80;
 const SECRET_BYTES: usize = 500_000;
 /// The longest that a write may take during the join, on a very busy machine.

@@ -28,8 +28,8 @@ fn demoting(is_leader: bool, is_by_itself: bool) {
     wait_until("all nodes are ready", || listed(stays[0], &gone_id).starts_with("Ready"));
     let by = if is_by_itself { gone } else { stays[0] };
     let start = Instant::now();
-    let said = by.coffer(&["node", "demote", &gone_id]).word();
-    assert_eq!(said, format!("Manager {gone_id} demoted in the swarm."));
+    let output = by.coffer(&["node", "demote", &gone_id]).word();
+    assert_eq!(output, format!("Manager {gone_id} demoted in the swarm."));
     stays[1].secret("right-after", b"value");
     println!("the demotion and the next write took {:?}", start.elapsed());
     for node in stays {
@@ -99,8 +99,8 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
         wait_until("two voters remain", || voters(node) == 2);
     }
     wait_listed(stays[0], &old, "Down");
-    let said = join(leaving, stays[1], &token(stays[1], "manager")).word();
-    assert_eq!(said, "This node joined a swarm as a manager.");
+    let output = join(leaving, stays[1], &token(stays[1], "manager")).word();
+    assert_eq!(output, "This node joined a swarm as a manager.");
     assert_ne!(id(leaving), old);
     let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept\n");

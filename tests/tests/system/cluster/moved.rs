@@ -224,7 +224,8 @@ fn manager_cannot_claim_another_managers_address() {
         let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &place).unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{addr}: {refused:?}");
     }
-    // A real manager that tries the same logs the error, and remains reachable at its old address.
+    // A real manager that advertises another manager's address logs an error, and remains reachable
+    // at its old address.
     let mut command = nodes[2].cofferd();
     command.args(["--advertise-addr", &addresses[1]]);
     let wrong = Daemon::start(&nodes[2], command);

@@ -109,9 +109,9 @@ fn manager_with_rolled_back_disk_serves_no_stale_data() {
     copy(&older, &back.state_dir());
     daemons[away] = Some(back.start());
     wait_until("the manager has caught up", || {
-        let said = shown(back);
-        assert_ne!(said, "b2xk\n", "the manager served a stale value");
-        said == "bmV3\n"
+        let output = shown(back);
+        assert_ne!(output, "b2xk\n", "the manager served a stale value");
+        output == "bmV3\n"
     });
     back.secret("after", b"value");
     assert_eq!(shown(here), "bmV3\n", "the other managers should be unaffected");

@@ -1,5 +1,5 @@
-//! A manager misses a change of keys, and then the whole cluster goes down. Any majority that
-//! starts again must serve, even if it includes the outdated manager.
+//! Tests a full outage after one manager has missed a key change. Any majority that restarts must
+//! accept writes, even if it includes the outdated manager.
 
 use coffer_tests::cluster::{
     form, id, leader, listed, nodes, status, wait_for_newer_key, wait_for_write,

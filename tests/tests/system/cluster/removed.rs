@@ -1,4 +1,5 @@
-//! Managers that were removed while they were down, and the guards of `--force-new-cluster`.
+//! Tests managers that were removed while they were down, and the safety checks of
+//! `--force-new-cluster`.
 
 use coffer_tests::cluster::{form, id, nodes, voters, wait_for_write};
 use coffer_tests::wait_until;

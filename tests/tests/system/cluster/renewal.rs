@@ -68,7 +68,8 @@ fn managers_renew_certificates_before_they_expire() {
     }
 }
 
-/// A node's record holds two keys, so failed attempts must not evict the one in use.
+/// A node's record holds at most two keys, so failed renewals must not evict the key that is in
+/// use.
 #[test]
 fn failed_certificate_write_is_retried_without_lockout() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -106,8 +107,8 @@ fn node_renew_rotates_one_certificate_on_demand() {
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
         let (count, file) = (issued().lines().count(), identity(node));
-        let said = by.coffer(&["node", "renew", id]).assert_ok();
-        assert!(said.ends_with(&format!("Node {id} has a new certificate.\n")), "{said}");
+        let output = by.coffer(&["node", "renew", id]).assert_ok();
+        assert!(output.ends_with(&format!("Node {id} has a new certificate.\n")), "{output}");
         assert!(issued().lines().count() > count);
         wait_until("the node has stored its new key", || identity(node) != file);
     }
@@ -115,7 +116,7 @@ fn node_renew_rotates_one_certificate_on_demand() {
     assert!(audit.contains("Renew"), "{audit}");
     assert!(writes(by, "after"));
 
-    // With a third manager, one can be down.
+    // Promote a third manager, so that the cluster keeps its quorum when one is stopped.
     by.coffer(&["node", "promote", &ids[2]]).assert_ok();
     wait_until("three managers vote", || coffer_tests::cluster::voters(by) == 3);
     daemons.remove(0).stop();

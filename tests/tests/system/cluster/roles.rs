@@ -1,5 +1,5 @@
-//! Promotions and demotions: they finish despite faults and other changes, and the commands
-//! succeed only once Raft agrees.
+//! Tests promotions and demotions. They must finish despite faults and concurrent changes, and
+//! their commands must succeed only after the Raft membership has changed.
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -12,7 +12,7 @@ use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{Daemon, Node, wait_until};
 use rustix::process::Signal;
 
-/// Slows the two steps of a membership change enough for a fault to land between them.
+/// A network delay that slows a membership change enough to inject a fault between its two steps.
 const DELAY_MS: u64 = 40;
 
 /// Returns the role in a node's record, according to one manager's possibly stale state.
@@ -79,12 +79,13 @@ impl<'a> Pair<'a> {
     }
 
     /// Demotes one manager through the other, and stops all traffic as soon as the leader has
-    /// changed the record. Raft needs two more round trips. Returns the remaining manager.
+    /// changed the record. At that point, Raft still needs two round trips to finish the change.
+    /// Returns the remaining manager.
     fn begin_demotion(&self, is_leader_demoted: bool) -> &'a Node {
         let lead = leader(&self.nodes.each_ref());
         let demoted = if is_leader_demoted { lead } else { 1 - lead };
         let (remaining, id) = (&self.nodes[1 - demoted], id(&self.nodes[demoted]));
-        // Polling with a command would be too slow.
+        // Watch the event stream, because polling with a command would be too slow.
         let path = remaining.scratch().path("events");
         let mut events = self.nodes[lead].coffer_command(&["events", "--since", "1h"]);
         let events = events.stdout(File::create(&path).unwrap()).spawn().unwrap();
@@ -129,7 +130,7 @@ fn demoting_the_leader_survives_a_restart_of_both() {
 }
 
 #[test]
-fn a_replaced_lone_manager_can_be_wiped_at_once() {
+fn sole_manager_can_be_wiped_right_after_its_replacement() {
     let Some([old, new]) = nodes::<2>() else { return };
     let (old_daemon, _new_daemon) = (old.start_cluster(), new.start());
     let (old_id, new_id) = (id(&old), add_worker(&new, &old));
@@ -206,7 +207,7 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
 }
 
 #[test]
-fn role_changes_and_a_root_rotation_finish_back_to_back() {
+fn consecutive_role_changes_and_a_root_rotation_all_finish() {
     let Some(nodes) = nodes::<3>() else { return };
     let (_managers, _worker) = (form(&nodes[..2]), nodes[2].start());
     let (by, node) = (&nodes[0], &nodes[2]);

@@ -70,13 +70,13 @@ fn no_call_fails_during_two_root_rotations() {
     let all = nodes.each_ref();
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "manager"));
     let (failed, done) = while_working(&all, || {
-        let said = rotate(&nodes[1]);
+        let output = rotate(&nodes[1]);
         for part in ["desired root digest: sha256:", "rotated TLS certificates: 3/3 nodes"] {
-            assert!(said.contains(part), "{said}");
+            assert!(output.contains(part), "{output}");
         }
         let second = root(&nodes[0]);
         assert_ne!(second, first);
-        assert!(said.contains(&second), "{said}");
+        assert!(output.contains(&second), "{output}");
         rotate(&nodes[2]);
         assert_ne!(root(&nodes[2]), second);
     });
@@ -87,7 +87,10 @@ fn no_call_fails_during_two_root_rotations() {
     let after = token(&nodes[0], "manager");
     let halves =
         |token: &str| token.rsplit_once('-').map(|(root, own)| (root.to_owned(), own.to_owned()));
-    let (old, new) = (halves(&before).expect("two"), halves(&after).expect("two"));
+    let (old, new) = (
+        halves(&before).expect("the token contains a hyphen"),
+        halves(&after).expect("the token contains a hyphen"),
+    );
     assert!(old.0 != new.0 && old.1 != new.1, "{before} {after}");
 }
 

@@ -37,14 +37,15 @@ fn rotation_reaches_three_hosts_atomically_and_promptly() {
     let reader: Vec<_> = reader.iter().map(String::as_str).collect();
     let all = [&create[..], &grants, &reader].concat();
     wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
-    let said = || {
-        let said = first.coffer(&["service", "logs", "--no-task-ids", "web"]).stdout;
-        said.lines()
+    let output = || {
+        let output = first.coffer(&["service", "logs", "--no-task-ids", "web"]).stdout;
+        output
+            .lines()
             .map(|line| line.rsplit("| ").next().unwrap_or(line).to_owned() + "\n")
             .collect::<String>()
     };
     let reached = |value: &str| {
-        let (seen, _) = parse_reader_output(&said());
+        let (seen, _) = parse_reader_output(&output());
         seen.iter().filter(|seen| seen.value == value).count()
     };
     wait_until("all three tasks read the first value", || reached("v0") == 3);
@@ -54,7 +55,7 @@ fn rotation_reaches_three_hosts_atomically_and_promptly() {
         answered.push(rotate(&nodes[round % 3], &value));
         wait_until("all three tasks read the new value", || reached(&value) == 3);
     }
-    let (seen, faults) = parse_reader_output(&said());
+    let (seen, faults) = parse_reader_output(&output());
     assert_eq!(faults, Vec::<String>::new());
     for seen in &seen {
         let round: usize = seen.value.trim_start_matches('v').parse().unwrap();

@@ -59,8 +59,8 @@ fn forwarded_call_is_audited_on_every_manager() {
     }
 }
 
-/// Without a majority, a manager can still serve its local state. A client that passes the index it
-/// saw on one manager never gets older data from another.
+/// Without a majority, a manager can still serve reads from its local state. A client that passes
+/// the log index it saw on one manager never gets older data from another.
 #[test]
 fn stale_and_at_least_reads_work_without_quorum() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -1,4 +1,4 @@
-//! The daemon's threads, and how they stop.
+//! Tests the daemon's threads, including how they shut down.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +33,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
         let mut connection = Stranger::new(number).handshake(port(&node)).await.unwrap();
         connection.write_all(PREFACE).await.unwrap();
         connection.flush().await.unwrap();
-        // The server's first frame shows that it serves the connection.
+        // Wait for the server's first frame, which shows that it is handling the connection.
         connection.read_u8().await.unwrap();
         connection
     };

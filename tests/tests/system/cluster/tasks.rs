@@ -62,7 +62,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     worker.assert_nothing_runs();
 }
 
-/// Changes the role of a node that runs a task, and checks that the task does not notice.
+/// Changes the role of a node that runs a task, and checks that the task keeps running.
 fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
     let Some([first, second]) = nodes::<2>() else { return };
     let (_manager, daemon) = (first.start_cluster(), second.start());

@@ -1,4 +1,5 @@
-//! Workers that run `cofferd`: joining, sessions that outlive managers, leaving, and becoming a manager.
+//! Tests workers that run `cofferd`: joining, reconnecting after a manager fails, leaving, and
+//! promotion.
 
 use coffer_tests::cluster::{
     form, id, join, leader, leader_of, listed, nodes, status, text, token, voters, wait_listed,
@@ -7,14 +8,14 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 const NO_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used";
 
-/// Returns the manager that carries a worker's session, or an empty string if there is no session.
+/// Returns the manager that a worker is connected to, or an empty string if it has no session.
 fn session_manager(worker: &Node) -> String {
     status(worker).map_or_else(String::new, |status| text(&status, "SessionThrough"))
 }
 
 fn join_as_worker(worker: &Node, first: &Node) -> String {
-    let said = join(worker, first, &token(first, "worker")).word();
-    assert_eq!(said, "This node joined a swarm as a worker.");
+    let output = join(worker, first, &token(first, "worker")).word();
+    assert_eq!(output, "This node joined a swarm as a worker.");
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
     let own = id(worker);
     wait_listed(first, &own, "Ready");
@@ -72,14 +73,14 @@ fn a_workers_session_outlives_the_leader() {
 }
 
 #[test]
-fn a_worker_is_promoted_and_votes() {
+fn promoted_worker_becomes_a_voter() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (_manager, daemon) = (first.start_cluster(), worker.start());
     let own = join_as_worker(worker, first);
     first.secret("kept", b"value");
-    let said = first.coffer(&["node", "promote", &own]).word();
-    assert_eq!(said, format!("Node {own} promoted to a manager in the swarm."));
+    let output = first.coffer(&["node", "promote", &own]).word();
+    assert_eq!(output, format!("Node {own} promoted to a manager in the swarm."));
     let mut shown = String::new();
     wait_until("the node responds as a manager", || {
         shown = worker.coffer(&["status"]).stdout;

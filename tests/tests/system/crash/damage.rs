@@ -1,5 +1,6 @@
-//! Tests log corruption. Damage is reported with its file and offset, or truncated if no later
-//! record covers it. Recovery must never panic, return partial data or invent data.
+//! Tests log corruption. Damage must be reported with its file and offset. Only the last batch may
+//! be discarded instead, if no later record proves that it was complete. Recovery must never panic,
+//! return partial data or invent data.
 
 use std::time::Instant;
 
@@ -61,19 +62,19 @@ fn altered(image: &Image, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> Imag
     copy
 }
 
-/// Writes two segments. The first has a header, an opening and four batches. The second has a
-/// header, an opening, three batches and a seal.
+/// Writes two segments. Each starts with a file header and an `Open` record. The first then has
+/// four batches, and the second has three batches and a seal.
 fn two_segments(size: usize) -> LogHistory {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let mut story = LogHistory::begin(&mut rng);
-    story.write(vec![vote(1)]);
+    let mut history = LogHistory::begin(&mut rng);
+    history.write(vec![vote(1)]);
     for index in 0..5 {
-        story.write(vec![entry(index, size)]);
+        history.write(vec![entry(index, size)]);
     }
-    story.write(vec![Record::Committed(at(3)), entry(5, size)]);
-    story.end();
-    assert_eq!(story.disk.image().get(&segment(3)), None);
-    story
+    history.write(vec![Record::Committed(at(3)), entry(5, size)]);
+    history.end();
+    assert_eq!(history.disk.image().get(&segment(3)), None);
+    history
 }
 
 /// The offsets at which each segment's last batch ends. The second segment's seal starts there.
@@ -83,8 +84,8 @@ const END_OF_SECOND: usize = 5 * BLOCK;
 // Case 27.
 #[test]
 fn flipped_byte_is_reported_with_file_and_block() {
-    let (story, started, mut tried) = (two_segments(150), Instant::now(), 0);
-    let (image, mut rng) = (story.disk.image(), SeededRng::new(SeededRng::seed()));
+    let (history, started, mut tried) = (two_segments(150), Instant::now(), 0);
+    let (image, mut rng) = (history.disk.image(), SeededRng::new(SeededRng::seed()));
     for (number, end) in [(1, END_OF_FIRST), (2, END_OF_SECOND)] {
         let file = segment(number);
         let length = image.get(&file).unwrap().len();
@@ -107,7 +108,7 @@ fn flipped_byte_is_reported_with_file_and_block() {
                 Verdict::Missing(other) => panic!("{place}: {other}"),
                 Verdict::Opened { known, .. } => {
                     assert!(offset >= end, "{place}: opened");
-                    assert_eq!(&known, story.last(), "{place}");
+                    assert_eq!(&known, history.last(), "{place}");
                 }
             }
         }
@@ -135,14 +136,15 @@ fn truncated_segment_is_reported_at_its_end() {
 // Case 30.
 #[test]
 fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
-    let story = two_segments(WIDE);
-    let image = story.disk.image();
+    let history = two_segments(WIDE);
+    let image = history.disk.image();
     for start in (0..8 * BLOCK).step_by(512) {
         let file = segment(1);
         let start = start.min(image.get(&file).unwrap().len());
         let zeroed = altered(&image, &file, |bytes| bytes[start..].fill(0));
         if start < END_OF_FIRST - 64 {
-            // A batch is followed by zero padding anyway.
+            // The zeros may start in a batch's padding, in which case the next block is the first
+            // damaged one.
             let block = start / BLOCK * BLOCK;
             is_refused_at(&zeroed, &file, &format!("zeros from {start}"), block..=block + BLOCK);
         }
@@ -155,7 +157,7 @@ fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
             }
             Verdict::Opened { known, is_torn } => {
                 assert!(start >= BLOCK, "zeros from {start}: {}", known.brief());
-                assert!(story.states.contains(&known), "zeros from {start}: {}", known.brief());
+                assert!(history.states.contains(&known), "zeros from {start}: {}", known.brief());
                 let in_batch = (2 * BLOCK..END_OF_SECOND).contains(&start) && start % BLOCK != 0;
                 assert_eq!(is_torn, in_batch, "zeros from {start}");
             }
@@ -164,7 +166,7 @@ fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
     }
 }
 
-/// Returns the blocks whose batches are covered by a later record.
+/// Returns the file and offset of each batch that is followed by a later record.
 fn covered_blocks() -> impl Iterator<Item = (String, usize)> {
     let of = |number: u64, end: usize| {
         (2..end / BLOCK).map(move |block| (segment(number), block * BLOCK))
@@ -190,7 +192,7 @@ fn hole_or_wrong_length_in_mid_log_is_rejected() {
 
 // Case 28.
 #[test]
-fn swapped_batches_are_rejected_at_the_first() {
+fn swapped_batches_are_reported_at_the_earlier_offset() {
     let image = two_segments(WIDE).disk.image();
     for (file, first) in covered_blocks() {
         let later = covered_blocks().filter(|(other, start)| *other == file && *start > first);
@@ -207,8 +209,8 @@ fn swapped_batches_are_rejected_at_the_first() {
 // Cases 29, 30.
 #[test]
 fn old_batch_replayed_after_the_end_is_ignored() {
-    let story = two_segments(WIDE);
-    let image = story.disk.image();
+    let history = two_segments(WIDE);
+    let image = history.disk.image();
     let (file, from_other) = (segment(2), image.get(&segment(1)).unwrap().to_vec());
     for source in 1..5 {
         let own = altered(&image, &file, |bytes| {
@@ -220,7 +222,7 @@ fn old_batch_replayed_after_the_end_is_ignored() {
         });
         for replayed in [own, foreign] {
             match verdict(&replayed) {
-                Verdict::Opened { known, .. } => assert_eq!(&known, story.last()),
+                Verdict::Opened { known, .. } => assert_eq!(&known, history.last()),
                 other => panic!("batch {source} again: {other:?}"),
             }
         }
@@ -229,9 +231,9 @@ fn old_batch_replayed_after_the_end_is_ignored() {
 
 // Case 31.
 #[test]
-fn bad_length_in_unsealed_last_batch_drops_only_that_batch() {
-    let story = two_segments(WIDE);
-    let (image, file) = (story.disk.image(), segment(2));
+fn bad_length_in_unsealed_batch_drops_only_that_batch() {
+    let history = two_segments(WIDE);
+    let (image, file) = (history.disk.image(), segment(2));
     let last = END_OF_SECOND - BLOCK;
     for length in [0_u32, (1 << 31) - 1, u32::MAX] {
         let cut = altered(&image, &file, |bytes| {
@@ -240,7 +242,7 @@ fn bad_length_in_unsealed_last_batch_drops_only_that_batch() {
         });
         match verdict(&cut) {
             Verdict::Opened { known, is_torn: true } => {
-                assert_eq!(known, story.states[story.states.len() - 2], "length {length}");
+                assert_eq!(known, history.states[history.states.len() - 2], "length {length}");
             }
             other => panic!("length {length}: {other:?}"),
         }
@@ -273,26 +275,26 @@ fn segment_from_another_node_is_rejected() {
     }
 }
 
-/// Rolling back the newest segment looks like an older disk, which only the cluster can detect.
-/// Every other segment is pinned by its successor.
+/// Rolling back the newest segment looks like an older disk, which only the cluster can detect. A
+/// rollback of any other segment is detected, because the next segment records where it ended.
 // Case 29.
 #[test]
 fn rolled_back_segment_is_rejected_unless_newest() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let mut story = LogHistory::begin(&mut rng);
-    story.write(vec![vote(1), entry(0, 100)]);
-    let early = story.disk.image();
-    story.write(vec![entry(1, 100)]);
-    let later = story.disk.image();
+    let mut history = LogHistory::begin(&mut rng);
+    history.write(vec![vote(1), entry(0, 100)]);
+    let early = history.disk.image();
+    history.write(vec![entry(1, 100)]);
+    let later = history.disk.image();
     let put_back = altered(&later, &segment(1), |bytes| {
         *bytes = early.get(&segment(1)).unwrap().to_vec();
     });
     match verdict(&put_back) {
-        Verdict::Opened { known, .. } => assert_eq!(known, story.states[1]),
+        Verdict::Opened { known, .. } => assert_eq!(known, history.states[1]),
         other => panic!("{other:?}"),
     }
-    story.restart(&mut rng);
-    let newest = story.disk.image();
+    history.restart(&mut rng);
+    let newest = history.disk.image();
     let put_back = altered(&newest, &segment(1), |bytes| {
         *bytes = early.get(&segment(1)).unwrap().to_vec();
     });
@@ -303,12 +305,12 @@ fn rolled_back_segment_is_rejected_unless_newest() {
 #[test]
 fn missing_unpurged_segment_is_detected() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let mut story = LogHistory::begin(&mut rng);
+    let mut history = LogHistory::begin(&mut rng);
     for index in 0..20 {
-        story.write(vec![entry(index, 3700)]);
+        history.write(vec![entry(index, 3700)]);
     }
-    story.end();
-    let image = story.disk.image();
+    history.end();
+    let image = history.disk.image();
     let count = image.names().iter().filter(|name| name.ends_with(".seg")).count();
     for number in 1..u64::try_from(count).unwrap() {
         let mut without = image.clone();
@@ -323,12 +325,12 @@ fn missing_unpurged_segment_is_detected() {
     }
 }
 
-/// Damage to the newest segment's slot may be a torn write, and loses nothing because the segment
-/// exists. Any other damage to the mark is rejected.
+/// In the mark file, damage to the slot for the newest segment is tolerated: it may be a torn
+/// write, and the segment itself still exists. Any other damage to the file is rejected.
 #[test]
-fn damaged_truncated_or_missing_mark_is_rejected() {
-    let story = two_segments(WIDE);
-    let image = story.disk.image();
+fn damaged_truncated_or_missing_mark_file_is_rejected() {
+    let history = two_segments(WIDE);
+    let image = history.disk.image();
     let length = image.get(MARK).unwrap().len();
     for offset in 0..length {
         if offset % BLOCK > 80 && offset % 61 != 0 {
@@ -344,7 +346,7 @@ fn damaged_truncated_or_missing_mark_is_rejected() {
             }
             Verdict::Opened { known, .. } => {
                 assert!(offset < BLOCK, "byte {offset}: opened");
-                assert_eq!(&known, story.last(), "byte {offset}");
+                assert_eq!(&known, history.last(), "byte {offset}");
             }
             other => panic!("byte {offset}: {other:?}"),
         }
@@ -374,16 +376,16 @@ fn missing_newest_segment_is_reported_by_name() {
     }
 }
 
-/// The mark is stored outside the segment directory, so that a rollback of that directory is
+/// The mark file is stored outside the segment directory, so that a rollback of that directory is
 /// detected.
 #[test]
-fn mark_detects_rollback_of_all_segments() {
+fn mark_file_detects_rollback_of_all_segments() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let mut story = LogHistory::begin(&mut rng);
-    story.write(vec![vote(1), entry(0, 100)]);
-    let mut older = story.disk.image();
-    story.restart(&mut rng);
-    let newer = story.disk.image();
+    let mut history = LogHistory::begin(&mut rng);
+    history.write(vec![vote(1), entry(0, 100)]);
+    let mut older = history.disk.image();
+    history.restart(&mut rng);
+    let newer = history.disk.image();
     older.put(MARK, newer.get(MARK).unwrap().to_vec());
     match verdict(&older) {
         Verdict::Missing(LogError::NewestMissing { file }) => assert_eq!(file, segment(2)),

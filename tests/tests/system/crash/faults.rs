@@ -1,5 +1,5 @@
-//! Tests disk calls that fail or hang. Nothing unstored is acknowledged, every waiter is notified,
-//! and the log opens on the next start.
+//! Tests disk calls that fail or hang. Only durable writes may be acknowledged, every waiting
+//! caller must be notified, and the log must open on the next start.
 
 use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use crate::crash::model::{LogContents, at, entry, open, submit, vote, write};
 
 fn failure(call: Call, after: usize, errno: Errno) -> Failure {
-    Failure { call, after, errno, for_ever: false }
+    Failure { call, after, errno, is_permanent: false }
 }
 
 #[test]
@@ -40,8 +40,8 @@ fn failed_flush_fails_all_pending_and_later_writes() {
     assert!(log.faults.recv().is_err(), "the fault was reported twice");
 }
 
-/// The page cache still holds data that never reached the disk. The next start must not assume that
-/// it is durable.
+/// After a failed flush, the page cache still holds data that never reached the disk. Recovery must
+/// not assume that this data is durable.
 #[test]
 fn recovery_persists_data_left_by_a_failed_flush() {
     let mut rng = SeededRng::new(SeededRng::seed());
@@ -96,12 +96,12 @@ fn submissions() -> Vec<Vec<Record>> {
 /// The result of running the workload with an injected failure.
 struct Outcome {
     acknowledged: usize,
-    handed_over: usize,
+    submitted_count: usize,
 }
 
 /// Runs the workload, and checks that nothing is acknowledged after the first failure.
 fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, place: &str) -> Outcome {
-    let mut outcome = Outcome { acknowledged: 0, handed_over: 0 };
+    let mut outcome = Outcome { acknowledged: 0, submitted_count: 0 };
     let log = match open(disk, rng) {
         Ok(log) => log,
         Err(LogError::Io { .. }) => return outcome,
@@ -113,8 +113,8 @@ fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, place: &str) -> Outcome 
         let answer = answer.recv().unwrap_or_else(|_| panic!("{place}: no answer"));
         assert!(!(has_failed && answer.is_ok()), "{place}: acknowledged after a failure");
         has_failed |= answer.is_err();
-        outcome.handed_over +=
-            usize::from(!has_failed || outcome.handed_over == outcome.acknowledged);
+        outcome.submitted_count +=
+            usize::from(!has_failed || outcome.submitted_count == outcome.acknowledged);
         outcome.acknowledged += usize::from(answer.is_ok());
     }
     drop(log.writer);
@@ -136,11 +136,11 @@ fn acknowledged_writes_survive_any_failing_disk_call() {
     let calls =
         [Call::Create, Call::Write, Call::Flush, Call::Rename, Call::Remove, Call::FlushNames];
     let kinds = calls.into_iter().flat_map(|call| {
-        [(Errno::IO, false), (Errno::NOSPC, true)].map(|(errno, for_ever)| Failure {
+        [(Errno::IO, false), (Errno::NOSPC, true)].map(|(errno, is_permanent)| Failure {
             call,
             after: 0,
             errno,
-            for_ever,
+            is_permanent,
         })
     });
     let lives: usize = kinds.map(|kind| sweep_failure(kind, &states, &mut rng)).sum();
@@ -154,7 +154,7 @@ fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> 
         disk.fail(Failure { after, ..kind });
         let place = format!("{kind:?} after {after}");
         let outcome = run_workload(&disk, rng, &place);
-        let allowed = outcome.acknowledged..=outcome.handed_over;
+        let allowed = outcome.acknowledged..=outcome.submitted_count;
         assert_recovers(&disk, &states[allowed], rng, &place);
         if outcome.acknowledged + 1 == states.len() {
             return after + 1;
@@ -178,7 +178,7 @@ fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRn
 }
 
 #[test]
-fn random_purges_never_leave_the_log_without_a_spare_file() {
+fn log_always_has_a_spare_file_despite_random_purges() {
     let mut rng = SeededRng::new(SeededRng::seed());
     for life in 0..20 {
         let disk = FaultyDisk::default();

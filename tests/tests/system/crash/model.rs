@@ -11,7 +11,8 @@ use coffer_storage::log::{
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
-/// Each segment fits a header, an opening, four one-block batches and a seal.
+/// Log options with room in each segment for a file header, an `Open` record, four one-block
+/// batches and a seal.
 pub const OPTIONS: Options =
     Options { segment_bytes: 28 << 10, batch_bytes: 4 << 10, keep_bytes: usize::MAX };
 
@@ -191,7 +192,8 @@ impl LogHistory {
     /// Waits until the idle log has sealed its last batch.
     pub fn wait_for_seal(&self) {
         self.disk.wait_for("the seal of an idle log", |operations| {
-            // A background thread zeroes and flushes spare files at the same time.
+            // Look only at batch writes, because a background thread is also zeroing and flushing
+            // spare files.
             let batch = |(at, operation): (usize, &Operation)| match operation {
                 Operation::Write { file, bytes, .. } if bytes.starts_with(b"CBT1") => {
                     Some((at, *file, bytes.len()))
@@ -223,17 +225,17 @@ impl LogHistory {
 
 /// Runs a small workload that exercises every kind of log operation.
 pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
-    let mut story = LogHistory::begin(rng);
+    let mut history = LogHistory::begin(rng);
     for step in 0..steps {
-        let next = story.last().next();
+        let next = history.last().next();
         let term = u64::try_from(step).unwrap();
         match step % 14 {
-            0 => story.write(vec![vote(term + 1)]),
-            3 | 9 => story.wait_for_seal(),
-            4 => story.write(vec![entry(next, 9_000 + rng.below(3_000))]),
+            0 => history.write(vec![vote(term + 1)]),
+            3 | 9 => history.wait_for_seal(),
+            4 => history.write(vec![entry(next, 9_000 + rng.below(3_000))]),
             5 => {
                 let waiting: Vec<_> = (0..4)
-                    .map(|at| story.submit(vec![entry(next + at, 1 + rng.below(600))]))
+                    .map(|at| history.submit(vec![entry(next + at, 1 + rng.below(600))]))
                     .collect();
                 for answer in waiting {
                     answer.recv().expect("every submission is answered").unwrap();
@@ -242,25 +244,25 @@ pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
             6 => {
                 let keep = next.saturating_sub(2);
                 let size = 100 + rng.below(500);
-                story.write(vec![Record::Truncate(Some(keep)), entry(keep + 1, size)]);
+                history.write(vec![Record::Truncate(Some(keep)), entry(keep + 1, size)]);
             }
-            10 => story.restart(rng),
+            10 => history.restart(rng),
             11 if step % 28 == 11 => {
                 // Restart twice without writing anything.
-                story.restart(rng);
-                story.restart(rng);
+                history.restart(rng);
+                history.restart(rng);
             }
-            12 => story.write(vec![Record::Purge(at(next - 2))]),
+            12 => history.write(vec![Record::Purge(at(next - 2))]),
             13 => {
                 let keep = next.saturating_sub(1);
-                story.write(vec![Record::Truncate(Some(keep)), vote(term + 1)]);
+                history.write(vec![Record::Truncate(Some(keep)), vote(term + 1)]);
             }
             _ => {
                 let committed = Record::Committed(at(next.saturating_sub(1)));
-                story.write(vec![entry(next, 1 + rng.below(700)), committed]);
+                history.write(vec![entry(next, 1 + rng.below(700)), committed]);
             }
         }
     }
-    story.end();
-    story
+    history.end();
+    history
 }

@@ -11,7 +11,7 @@ use crate::crash::model::{entry, open, run_workload, write};
 
 const SEGMENT_HEAD: usize = 4096;
 
-/// The sealed bytes seen for each salt and counter.
+/// The ciphertext seen for each combination of salt and counter.
 #[derive(Default)]
 struct Sealed(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
 
@@ -55,10 +55,10 @@ impl Sealed {
 #[test]
 fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let story = run_workload(&mut rng, 45);
+    let history = run_workload(&mut rng, 45);
     let mut sealed = Sealed::default();
-    sealed.look_at(&story.disk);
-    let mut outage = Outage::of(&story.disk);
+    sealed.look_at(&history.disk);
+    let mut outage = Outage::of(&history.disk);
     let mut copies = 0;
     while outage.step().is_some() {
         let images = outage.images(&mut rng, 1);

@@ -10,7 +10,7 @@ use coffer_core::keys::seal::{Epoch, Plaintext};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::{Class, VersionLimit};
-use coffer_manager::controllers::data_key_rotation::keep_keys;
+use coffer_manager::controllers::data_key_rotation::sync_data_keys;
 use coffer_manager::{
     ClusterInitOptions, Files, Limits, Manager, NewSecret, RequestContext, init_cluster,
 };
@@ -53,11 +53,11 @@ impl Running {
         let manager = Manager::start(files, limits(scratch)).await.unwrap();
         manager.consensus().lead().await.unwrap();
         let manager = Arc::new(manager);
-        let rotation = tokio::spawn(keep_keys(Arc::clone(&manager)));
+        let rotation = tokio::spawn(sync_data_keys(Arc::clone(&manager)));
         Self { rotation, manager }
     }
 
-    /// Opens every value, and compares it with the one that its name implies.
+    /// Decrypts every secret, and compares it with the expected value for its name.
     fn read_all(&self) {
         self.read_all_of(&self.manager.consensus().view());
     }
@@ -196,8 +196,8 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
             unfinished += usize::from(running.is_rotating());
             running.read_all();
             running.until_rotated().await;
-            // No rotation happens until the request is in the log. From then on, it must always
-            // finish.
+            // The key is rotated only if the request reached the log. Once it has, every later
+            // crash point must also end with a rotated key.
             let is_rotated = running.manager.keys().ring().key(Epoch(1)).is_none();
             assert!(is_rotated || !*was_rotated, "after {operation:?}");
             *was_rotated = is_rotated;

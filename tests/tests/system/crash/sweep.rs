@@ -93,8 +93,8 @@ fn survives(
 
 /// Replays a history, and calls `here` with the allowed states at each point where a power loss
 /// matters.
-fn walk(story: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
-    let mut outage = Outage::of(&story.disk);
+fn walk(history: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
+    let mut outage = Outage::of(&history.disk);
     let (mut handed, mut acked) = (0, 0);
     while let Some(operation) = outage.step() {
         if let Operation::Mark(mark) = operation {
@@ -109,10 +109,10 @@ fn walk(story: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)
 #[test]
 fn power_loss_at_any_point_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage");
-    let story = run_workload(&mut rng, steps());
-    walk(&story, |outage, allowed| {
+    let history = run_workload(&mut rng, steps());
+    walk(&history, |outage, allowed| {
         for image in outage.images(&mut rng, 6) {
-            let result = survives(&image.into(), &story.states, allowed.clone(), &mut rng);
+            let result = survives(&image.into(), &history.states, allowed.clone(), &mut rng);
             sweep.tried(&format!("operation {}", outage.position()), result);
         }
     });
@@ -133,7 +133,7 @@ fn second_outage(
         Ok(opened) => opened,
         Err(failure) => return sweep.tried(place, Err(failure)),
     };
-    // From here on, other nodes may have seen the recovered state.
+    // From this point on, other nodes may have seen the recovered state, so it must not be lost.
     disk.mark(0);
     let more = vec![entry(log.known.next(), 5_000)];
     let with_more = [states[found].clone(), states[found].after(&more)];
@@ -162,11 +162,11 @@ fn second_outage(
 #[test]
 fn kill_then_power_loss_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("kill, outage");
-    let story = run_workload(&mut rng, steps());
-    walk(&story, |outage, allowed| {
+    let history = run_workload(&mut rng, steps());
+    walk(&history, |outage, allowed| {
         let place = format!("killed at {}", outage.position());
         let disk = outage.killed();
-        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut rng);
+        second_outage(&mut sweep, &disk, &place, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }
@@ -174,12 +174,12 @@ fn kill_then_power_loss_keeps_acknowledged_writes() {
 #[test]
 fn two_power_losses_keep_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage, outage");
-    let story = run_workload(&mut rng, steps());
-    walk(&story, |outage, allowed| {
+    let history = run_workload(&mut rng, steps());
+    walk(&history, |outage, allowed| {
         let place = format!("outage at {}", outage.position());
         let images = outage.images(&mut rng, 1);
         let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
-        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut rng);
+        second_outage(&mut sweep, &disk, &place, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }
@@ -187,16 +187,16 @@ fn two_power_losses_keep_acknowledged_writes() {
 #[test]
 fn clean_shutdown_is_never_reported_as_torn() {
     let mut rng = SeededRng::new(SeededRng::seed());
-    let mut story = LogHistory::begin(&mut rng);
+    let mut history = LogHistory::begin(&mut rng);
     for index in 0..60 {
-        story.write(vec![entry(index, 1 + rng.below(3000))]);
+        history.write(vec![entry(index, 1 + rng.below(3000))]);
         if index % 3 == 2 {
-            story.write(vec![Record::Purge(at(index - 1))]);
+            history.write(vec![Record::Purge(at(index - 1))]);
         }
         if index % 7 == 6 {
-            story.restart(&mut rng);
+            history.restart(&mut rng);
         }
     }
-    let names = story.disk.image().names();
+    let names = history.disk.image().names();
     assert!(names.len() < 8, "segments should be reused: {names:?}");
 }

@@ -68,7 +68,8 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
     running.until_rotated().await;
     note_values(&running, drawn);
     let view = manager.consensus().view();
-    // There is no unlock key, and no API root.
+    // Record the nonces of the cluster's own encrypted values. This cluster has no unlock key or
+    // API root key, so those are skipped.
     let own = Kind::OWN.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
     own.for_each(|sealed| drawn.note(&sealed.nonce));
     running.stop().await;

@@ -89,8 +89,8 @@ fn refused(node: &Node, name: &str, at: usize) {
     let ended = Daemon::try_start(node, node.cofferd()).err();
     let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
     assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
-    let said = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
-    assert_names(said, name, &case);
+    let output = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
+    assert_names(output, name, &case);
     assert!(!node.socket().exists(), "{case}: the socket should not exist");
 }
 

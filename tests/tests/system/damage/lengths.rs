@@ -64,8 +64,8 @@ fn huge_lengths_are_rejected_without_large_allocations() {
             let ended = Daemon::try_start(&node, with_little_memory(&node)).err();
             let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
             assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
-            let said = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
-            assert_names(said, name.rsplit('/').next().unwrap(), &case);
+            let output = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
+            assert_names(output, name.rsplit('/').next().unwrap(), &case);
         }
         file.write_all_at(&true_length, at).unwrap();
     }

@@ -188,7 +188,8 @@ fn debian_package_installs_upgrades_and_purges_under_systemd() {
         "while :; do now=$(cat /run/secrets/pw) || echo failed; [ \"$now\" = \"$old\" ] || echo \"reads $now\"; \
          old=$now; sleep 0.05; done # {marker}"
     );
-    // It takes five commands, including the one that shows what the service reads.
+    // Getting from a clean machine to a running secret takes five commands, including the one that
+    // shows the service's logs.
     let begun = Instant::now();
     machine.run("apt-get install -y /media/coffer.deb");
     machine.run("coffer swarm init");

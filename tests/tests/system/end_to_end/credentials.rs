@@ -19,7 +19,8 @@ use rustix::net::{
 /// systemd's limit on the total size of a unit's credentials. A unit that exceeds it fails to
 /// start.
 const UNIT_BYTES_MAX: usize = 1 << 20;
-/// More connections than the daemon lets wait for a response at once.
+/// The number of idle connections. It exceeds the daemon's limit on connections that are waiting
+/// for a response.
 const SILENT: usize = 70;
 
 fn node() -> Option<Node> {
@@ -179,7 +180,8 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
     let (table, socket) = (String::from_utf8_lossy(&table), socket.to_str().unwrap());
     let accepted = table.lines().filter(|line| line.ends_with(socket)).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // A connection that has not been accepted yet has a different state.
+        // State 03 means connected. A connection that has not been accepted yet has a different
+        // state.
         (fields[5] == "03").then(|| format!("socket:[{}]", fields[6]))
     });
     let accepted: Vec<String> = accepted.collect();
@@ -188,14 +190,14 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
     links.any(|link| accepted.iter().any(|one| link.to_str() == Some(one.as_str())))
 }
 
-/// The daemon also exits on every upgrade. If the connection were simply closed, the unit would
-/// start with an empty secret.
+/// The daemon exits not only in a crash but on every upgrade. If a pending connection were simply
+/// closed, the unit would start with an empty secret.
 #[test]
 fn daemon_kill_never_yields_an_empty_credential() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).assert_ok();
-    // The service's tasks fail, so the request waits for the next one.
+    // The service's tasks keep failing, so the credential request waits for the next task.
     let create = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
     node.coffer(&create).assert_ok();
     wait_until("the service has a task on this node", || {

@@ -49,8 +49,8 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     }
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for isolation in ["strict", "shared", "memory"] {
-        let (said, _) = node.logs_with(isolation, "reads two");
-        assert!(!said.contains("failed"), "{isolation}: {said}");
+        let (output, _) = node.logs_with(isolation, "reads two");
+        assert!(!output.contains("failed"), "{isolation}: {output}");
     }
     let versions = || node.coffer(&["secret", "versions", "pw"]).assert_ok();
     wait_until("all services are listed as holding version 2", || {
@@ -74,8 +74,8 @@ fn allowed_and_denied_opens_are_audited() {
     node.logs_with("web", "reads one");
     assert!(fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_err());
     let records = || -> Vec<Value> {
-        let said = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
-        said.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        let output = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
+        output.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
     let with = |outcome: &str| {
         wait_for(outcome, || records().into_iter().find(|record| record["Outcome"] == outcome))
@@ -200,8 +200,11 @@ fn nested_secrets_rotate_atomically_in_every_mode() {
     }
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for kind in kinds {
-        let (said, errors) = node.logs_with(kind, "reads twotwo /run/secrets/tls/a/key");
-        assert!(said.matches("reads").count() == 2 && errors.is_empty(), "{kind}: {said}{errors}");
+        let (output, errors) = node.logs_with(kind, "reads twotwo /run/secrets/tls/a/key");
+        assert!(
+            output.matches("reads").count() == 2 && errors.is_empty(),
+            "{kind}: {output}{errors}"
+        );
     }
     daemon.stop();
 }

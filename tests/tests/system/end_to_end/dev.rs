@@ -21,7 +21,7 @@ fn dev_runs_the_demo_and_cleans_up() {
 #[test]
 fn dev_works_for_an_unprivileged_user() {
     if !is_root() {
-        // The test above already covers this case.
+        // `dev_runs_the_demo_and_cleans_up` already runs unprivileged in this case.
         return;
     }
     let as_somebody = |command: &mut Command| {
@@ -46,11 +46,11 @@ fn run_demo(scratch: &Scratch, coffer: &mut Command) {
         chown(&runtime, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let before = processes::mounts();
-    let said =
+    let output =
         Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").assert_ok();
-    let step = said.split_once("4. ").expect("the demo has four steps").1;
-    assert!(step.contains("    | hello from coffer "), "{said}");
-    assert!(said.ends_with("Stopped. The temporary cluster has been removed.\n"), "{said}");
+    let step = output.split_once("4. ").expect("the demo has four steps").1;
+    assert!(step.contains("    | hello from coffer "), "{output}");
+    assert!(output.ends_with("Stopped. The temporary cluster has been removed.\n"), "{output}");
     let left: Vec<_> = std::fs::read_dir(&runtime).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
     let running = processes::with_argument(scratch.name());

@@ -18,7 +18,7 @@ mod steps;
 
 use steps::{GuideStep, Script, read};
 
-/// The maximum number of skipped blocks across all guides. Raise it only for a good reason.
+/// The maximum number of skipped code blocks across all guides. Raise it only for a good reason.
 const NOT_RUN_MAX: usize = 10;
 /// The text in a guide's first comment that marks it as a container guide.
 const CONTAINERS: &str = "\necho COFFERD_RUNNER=docker ";
@@ -177,20 +177,20 @@ impl Drop for GuideRunner {
 /// wait.
 fn run_guides(engine: Option<&Engine>) {
     let wanted = |(_, text): &(String, String)| text.contains(CONTAINERS) == engine.is_some();
-    let mut desks = Vec::new();
+    let mut runners = Vec::new();
     for (name, text) in guides().into_iter().filter(wanted) {
         let steps = read(&text);
         let Some(count) = steps.iter().filter_map(GuideStep::typed).map(|typed| typed.host).max()
         else {
             continue;
         };
-        let Some(desk) = GuideRunner::new(name, count, engine) else { return };
-        desks.push((desk, steps));
+        let Some(runner) = GuideRunner::new(name, count, engine) else { return };
+        runners.push((runner, steps));
     }
-    assert!(desks.len() > 2, "too few guides were found");
+    assert!(runners.len() > 2, "too few guides were found");
     thread::scope(|scope| {
-        for (desk, steps) in desks {
-            scope.spawn(move || desk.play(&steps));
+        for (runner, steps) in runners {
+            scope.spawn(move || runner.play(&steps));
         }
     });
 }
@@ -233,7 +233,7 @@ fn container_guides_work_as_written() {
     run_guides(Some(&engine));
 }
 
-/// Each skipped block gives a reason, and any test named in the reason must exist.
+/// Each skipped code block must give a reason, and any test named in that reason must exist.
 #[test]
 fn few_guide_blocks_are_skipped() {
     let mut all = Vec::new();
@@ -261,7 +261,7 @@ fn commands_named_in_guides_exist() {
         let prose: String = text.split("```").step_by(2).collect();
         let named =
             prose.split('`').skip(1).step_by(2).filter(|named| named.starts_with("coffer "));
-        // In formats.md, such strings are key-derivation labels.
+        // Skip formats.md, where strings that start with "coffer " are key-derivation labels.
         for named in named.filter(|_| name != "formats.md") {
             let words = named.split_whitespace().skip(1).take_while(|word| *word != "--");
             let words = words.map(|word| word.trim_matches('\''));
@@ -279,7 +279,7 @@ fn commands_named_in_guides_exist() {
 }
 
 #[test]
-fn a_failed_claim_leaves_another_tests_network_alone() {
+fn claiming_a_used_subnet_does_not_delete_it() {
     let Some(hosts) = Hosts::for_test(1) else { return };
     let octets = hosts.outside().parse::<std::net::Ipv4Addr>().unwrap().octets();
     for attempt in 1..=2 {

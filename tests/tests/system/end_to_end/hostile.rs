@@ -1,5 +1,5 @@
-//! Tests hostile tasks that go after processes, memory, CPU, dangerous system calls and the node
-//! port. Other tasks and the daemon must keep running.
+//! Tests hostile tasks that try to exhaust processes, memory or CPU, make dangerous system calls,
+//! or reach the node port. Other tasks and the daemon must keep running.
 
 use std::fs;
 use std::net::TcpListener;
@@ -70,9 +70,9 @@ fn error_of(node: &Node, service: &str) -> String {
 fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
     let mut args = vec!["run", "--", "python3", "-c", TRY_EACH];
     args.extend(attempts.iter().map(|(attempt, _)| attempt.as_str()));
-    let said = node.coffer(&args).assert_ok();
+    let output = node.coffer(&args).assert_ok();
     let ends: Vec<_> =
-        attempts.iter().map(|(attempt, _)| attempt.clone()).zip(said.lines()).collect();
+        attempts.iter().map(|(attempt, _)| attempt.clone()).zip(output.lines()).collect();
     assert_eq!(ends, attempts);
 }
 
@@ -104,7 +104,7 @@ fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
 }
 
 #[test]
-fn task_is_blocked_from_the_node_port_only() {
+fn task_is_blocked_from_node_port_but_not_others() {
     let api = coffer_tests::node::own_address();
     let api = api.rsplit_once(':').unwrap().0;
     let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
@@ -118,7 +118,7 @@ fn task_is_blocked_from_the_node_port_only() {
             (format!("socket().connect(('{host}', {port}))"), "EPERM"),
             (format!("socket(AF_INET6).connect(('::ffff:{host}', {port}))"), "EPERM"),
             (format!("socket().sendto(b'x', MSG_FASTOPEN, ('{host}', {port}))"), "EPERM"),
-            // Otherwise a task could take over the port while the daemon is down.
+            // Binding is blocked too, or a task could take over the port while the daemon is down.
             (format!("socket().bind(('127.0.0.77', {port}))"), "EPERM"),
             ("socket().bind(('127.0.0.77', 2376))".into(), "EPERM"),
             (format!("socket().connect(('{api}', 2376))"), "ok"),
@@ -166,7 +166,7 @@ fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
         start_once(&node, name, flags, &["python3", "-c", THREADS]);
         assert!(node.logs_with(name, "threads:").0.contains(expected), "{name}");
     }
-    // A busy machine only makes it take longer.
+    // Check only a lower bound on the elapsed time, which also holds on a busy machine.
     let spins = "import time\nbegan, end = time.time(), time.process_time() + 0.3\n\
                  while time.process_time() < end: pass\nprint('is slowed:', time.time() - began > 0.8)";
     start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", spins]);

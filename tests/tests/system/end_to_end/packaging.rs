@@ -72,17 +72,17 @@ fn uninstall_keeps_settings_and_state() {
     fs::write(&settings, "COFFERD_LOG_LEVEL=debug\n").unwrap();
     fs::create_dir_all(&state).unwrap();
     make("install", root);
-    let said = make("uninstall", root);
+    let output = make("uninstall", root);
     assert_eq!(fs::read_to_string(&settings).unwrap(), "COFFERD_LOG_LEVEL=debug\n");
     for kept in [settings, state] {
         assert!(kept.exists(), "{}", kept.display());
-        assert!(said.contains(&format!("{} stays", kept.display())), "{said}");
+        assert!(output.contains(&format!("{} was kept", kept.display())), "{output}");
     }
 }
 
 /// Capabilities that the systemd unit drops for the daemon are also unavailable to tasks.
 #[test]
-fn tasks_work_with_the_units_capability_set() {
+fn tasks_work_with_the_systemd_units_capabilities() {
     let Some(node) = Node::for_test() else { return };
     if !is_root() {
         return skipped("a supervisor needs root");
@@ -188,9 +188,9 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     assert_eq!(dpkg(&scratch, &["--remove", "coffer"], &[]).1, ["stop"]);
     assert!(settings.exists() && !root.join("usr/bin/cofferd").exists());
     assert_eq!(install(), ["start"]);
-    let (said, done) = dpkg(&scratch, &["--purge", "coffer"], &[]);
+    let (output, done) = dpkg(&scratch, &["--purge", "coffer"], &[]);
     assert_eq!(done, ["stop"]);
-    assert!(said.contains(&format!("{} stays", state.display())), "{said}");
+    assert!(output.contains(&format!("{} was kept", state.display())), "{output}");
     assert!(state.exists() && !settings.exists() && !has_group());
 
     install();

@@ -1,4 +1,4 @@
-//! Rollbacks, seen by tasks that log in to a real PostgreSQL.
+//! Tests secret rollbacks with tasks that log in to a real PostgreSQL server.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -48,7 +48,7 @@ impl Drop for Server {
 }
 
 #[test]
-fn a_rollback_during_a_canary_keeps_every_login_working() {
+fn rollback_during_a_canary_restores_the_working_password() {
     let Some(node) = Node::for_test() else { return };
     let Some(root) =
         is_root().then(|| debian_image("postgresql", &["postgresql", "dash"])).flatten()

@@ -42,6 +42,10 @@ fn reads_are_summarized_by_reader_and_version() {
     wait_until("the blind spot is named", || {
         readers(&node, "table").stderr.contains("opens by service blind are not recorded")
     });
-    assert!(readers(&node, "table").stderr.contains("blind has it in an environment variable"));
+    assert!(
+        readers(&node, "table")
+            .stderr
+            .contains("blind receives the value in an environment variable")
+    );
     daemon.stop();
 }

@@ -1,4 +1,4 @@
-//! The command line's output on a terminal with 80 columns, in a pipe, and as JSON.
+//! Tests the CLI's output on an 80-column terminal, in a pipe, and as JSON.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ fn add_service(node: &Node) {
 }
 
 #[test]
-fn screens_fit_the_terminal_and_respect_no_color() {
+fn output_fits_the_terminal_and_respects_no_color() {
     let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
     let _daemon = node.start_cluster();
     add_service(&node);
@@ -54,7 +54,7 @@ fn screens_fit_the_terminal_and_respect_no_color() {
 }
 
 #[test]
-fn commands_that_show_data_print_json() {
+fn read_only_commands_support_json_output() {
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start_cluster();
     add_service(&node);
@@ -103,7 +103,7 @@ fn healthy_root_rotation_prints_each_step_once() {
 }
 
 #[test]
-fn version_shows_a_daemon_outside_any_cluster() {
+fn version_command_works_before_joining_a_cluster() {
     let Some(node) = Node::for_test() else { return };
     assert!(piped(&node, "version").assert_ok().contains("Server:\n Error: "));
     let _daemon = node.start();
@@ -129,7 +129,7 @@ fn cluster_is_an_alias_of_swarm() {
 }
 
 #[test]
-fn get_suggests_the_command_that_reads() {
+fn get_subcommand_suggests_read_or_inspect() {
     for (group, expected) in [("secret", "'read'"), ("config", "'inspect'")] {
         let run = Run::of(clean(&binaries::coffer()).args([group, "get", "db"]), b"");
         assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");

@@ -59,8 +59,8 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
         ),
         "{changed}"
     );
-    let (said, _) = node.logs_with("shop_web", "reads twothere");
-    assert!(!said.contains("twohere") && !said.contains("onethere"), "{said}");
+    let (output, _) = node.logs_with("shop_web", "reads twothere");
+    assert!(!output.contains("twohere") && !output.contains("onethere"), "{output}");
     assert_eq!(tasks(), before);
     assert!(!deploy("there", &[]).contains("Rotating"), "nothing changed");
     // With `--prune`, unused objects that are no longer in the file are removed.
@@ -180,7 +180,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
         secrets: { pw: { content: x } }
         configs: { site: { content: two, labels: { team: x } } }";
     let refused = deploy(second);
-    // The job has not started.
+    // The job never started, so it does not appear among the changes that were rolled back.
     let expected = [
         "the new service shop_b",
         "the update of service shop_a",

@@ -8,7 +8,8 @@ use coffer_tests::Node;
 use rustix::fs::{FallocateFlags, fallocate};
 
 const STARTS: u64 = 30;
-/// The disk space that one start may use permanently: its writes, rounded up to whole blocks.
+/// The maximum disk space that each start may leave in use: the data it writes, rounded up to whole
+/// blocks.
 const LEFT_BYTES_MAX: u64 = 256 << 10;
 
 /// Returns a directory's disk usage. It counts blocks because files may be sparse.
@@ -46,7 +47,8 @@ fn crash_loop_does_not_fill_the_disk() {
         disk_usage(&node.state_dir())
     };
     node.start_cluster().kill();
-    // The log and the audit log each have one active file, and the log may have spares.
+    // Measure the baseline over several starts. The Raft log and the audit log each have one active
+    // file, and the Raft log may also have spare files.
     let first = (0..5).map(start).max().unwrap();
     let mut last = first;
     for round in 5..STARTS {
@@ -64,7 +66,7 @@ fn crash_loop_does_not_fill_the_disk() {
     let after = start(STARTS);
     assert!(after + (16 << 20) <= before, "{before} bytes became {after}");
     let daemon = node.start();
-    let said = node.coffer(&["audit", "verify"]).assert_ok();
-    assert!(said.contains("chain intact"), "{said}");
+    let output = node.coffer(&["audit", "verify"]).assert_ok();
+    assert!(output.contains("chain intact"), "{output}");
     daemon.stop();
 }

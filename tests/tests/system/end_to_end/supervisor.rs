@@ -55,7 +55,7 @@ fn supervised_task_survives_a_daemon_kill() {
     node.assert_nothing_runs();
 }
 
-/// Debian 12 ships such a kernel.
+/// Debian 12's kernel does not provide `memfd_secret`.
 #[test]
 fn task_survives_daemon_kill_without_memfd_secret() {
     let Some(node) = node() else { return };
@@ -159,9 +159,9 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
     node.assert_nothing_runs();
 }
 
-/// A locked daemon cannot adopt the task, but the task runs without it.
+/// A locked daemon cannot take over the task, but the task keeps running under the supervisor.
 #[test]
-fn task_runs_under_a_locked_manager_until_it_leaves() {
+fn task_keeps_running_until_its_locked_manager_leaves() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
@@ -246,8 +246,8 @@ fn open_version_stays_readable_across_daemon_restarts() {
     kill_daemon(&node);
     let task = first_with_argument(&marker).unwrap().pid;
     fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
-    let (said, errors) = node.logs_with("web", "has");
-    assert_eq!((said.contains("had one, has two"), errors.as_str()), (true, ""), "{said}");
+    let (output, errors) = node.logs_with("web", "has");
+    assert_eq!((output.contains("had one, has two"), errors.as_str()), (true, ""), "{output}");
     supervisor.stop();
     node.assert_nothing_runs();
 }

@@ -1,4 +1,5 @@
-//! Services and their tasks: replicas, output, stops, restarts, refusals, and who may read what.
+//! Tests services and their tasks: replicas, logs, stopping, restarting, rejected tasks and access
+//! to secrets.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -89,13 +90,13 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     let flags = ["-e", "V=first", "--secret", "pw", "--secret-signal", "SIGHUP", "--replicas", "2"];
     let create = [&["service", "create", "--name", "web"][..], &monitor, &flags].concat();
     let create = [&create[..], &["--", "sh", "-c", say]].concat();
-    let mut said = String::new();
+    let mut output = String::new();
     wait_until("the cluster's feature level is raised", || {
         let run = node.coffer(&create);
-        said = run.stdout;
+        output = run.stdout;
         run.code == Some(0)
     });
-    assert!(said.contains("overall progress: 2 out of 2 tasks"), "{said}");
+    assert!(output.contains("overall progress: 2 out of 2 tasks"), "{output}");
     let format = ["--format", "{{.Name}} {{.DesiredState}}"];
     let running = || {
         let tasks = node.coffer(&[&["service", "ps", "web"][..], &format].concat()).assert_ok();
@@ -110,8 +111,8 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     let run = node.coffer(&fails);
     let paused = "service update paused: update paused due to failure or early termination of task";
     assert!(run.code == Some(1) && run.stderr.starts_with(paused), "{run:?}");
-    let said = node.coffer(&["service", "rollback", "web"]).assert_ok();
-    assert!(said.contains("rollback: manually requested rollback"), "{said}");
+    let output = node.coffer(&["service", "rollback", "web"]).assert_ok();
+    assert!(output.contains("rollback: manually requested rollback"), "{output}");
     node.coffer(&["service", "scale", "web=1"]).assert_ok();
     wait_until("one task is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
@@ -152,7 +153,8 @@ fn successful_rollback_is_not_shown_as_a_failure() {
     daemon.stop();
 }
 
-/// The trap starts a process that the test can see, which proves that the task received the signal.
+/// The task's SIGTERM handler starts a process that the test can see, which proves that the task
+/// received the signal.
 #[test]
 fn stopped_task_receives_sigterm_first() {
     let Some(node) = Node::for_test() else { return };
@@ -311,10 +313,10 @@ fn run_forwards_output_and_exit_code() {
     let script = "trap 'echo ends; exit 7' TERM; echo begun; while :; do sleep 0.05; done";
     let mut command = node.coffer_command(&["run", "--name", "long", "--", "sh", "-c", script]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut said = BufReader::new(child.stdout.take().unwrap()).lines();
-    assert_eq!(said.next().unwrap().unwrap(), "begun");
+    let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert_eq!(output.next().unwrap().unwrap(), "begun");
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    assert_eq!(said.next().unwrap().unwrap(), "ends");
+    assert_eq!(output.next().unwrap().unwrap(), "ends");
     let code = child.wait().unwrap().code();
     assert!([Some(7), Some(130)].contains(&code), "{code:?}");
     assert_eq!(

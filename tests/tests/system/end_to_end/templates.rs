@@ -53,9 +53,10 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
         .assert_ok();
     coffer_tests::wait_until("the task reports why it cannot start", || {
-        let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).assert_ok();
-        assert!(!said.contains("hunter"), "{said}");
-        said.contains("secret lost: line 2 of a template: the task has no secret with this target")
+        let output = node.coffer(&["service", "ps", "--no-trunc", "no"]).assert_ok();
+        assert!(!output.contains("hunter"), "{output}");
+        output
+            .contains("secret lost: line 2 of a template: the task has no secret with this target")
     });
     daemon.stop();
     node.assert_nothing_runs();

@@ -1,4 +1,4 @@
-//! Tests real systemd units as secret holders, on a host where port 2377 is already in use.
+//! Tests real systemd units that read secrets, on a host where port 2377 is already in use.
 
 use coffer_tests::wait_until;
 
@@ -34,7 +34,8 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     start(&machine, "plain", "", "exec sleep infinity");
     start(&machine, "job", &format!("{OPT_IN}\nType=oneshot\nRemainAfterExit=yes"), "true");
 
-    // The port, the driver and the holder list all survive a daemon restart.
+    // The node port, the volume driver and the list of units that hold the secret all survive a
+    // daemon restart.
     machine.run("systemctl restart coffer");
     machine.run("test -S /run/docker/plugins/coffer.sock");
     machine.run("printf 2 | coffer secret rotate pw -");

@@ -270,13 +270,13 @@ import base64, sys, time, docker
 from docker.types import ConfigReference, SecretReference, ServiceMode
 
 client = docker.DockerClient(base_url=sys.argv[1], version="auto")
-# The engine behind the socket has its own versions, and a container is its business.
+# Container requests are proxied to the engine, so the API version must match the engine's.
 engine = docker.DockerClient(base_url=sys.argv[3], version="auto")
 assert client.api._version == engine.api._version, client.api._version
 assert client.containers.run("box:1", ["echo", "hello"], remove=True) == b"hello\n"
 try:
     client.swarm.init(advertise_addr=sys.argv[2], listen_addr="192.0.2.1:2377")
-    raise AssertionError("it listens elsewhere")
+    raise AssertionError("a different listen address was accepted")
 except docker.errors.APIError as error:
     assert "start cofferd with --listen-addr 192.0.2.1:2377" in str(error), error
 client.swarm.init(advertise_addr=sys.argv[2], listen_addr=sys.argv[2])
@@ -287,7 +287,7 @@ try:
     client.api._raise_for_status(client.api._post_json(
         client.api._url("/secrets/one/update"), {"Name": "one", "Templating": {"Name": "golang"}},
         params={"version": client.secrets.get("one").attrs["Version"]["Index"]}))
-    raise AssertionError("it is a template now")
+    raise AssertionError("the secret was changed into a template")
 except docker.errors.APIError as error:
     assert "only updates to Labels are allowed, not to Templating" in str(error), error
 config = client.configs.create(name="conf", data=b"port=1")
@@ -301,16 +301,16 @@ until = time.time() + 30
 while not any(task["Status"]["State"] == "running" for task in service.tasks()):
     assert time.time() < until, service.tasks()
 while b"value" not in b"".join(service.logs(stdout=True)):
-    assert time.time() < until, "its output is not there"
+    assert time.time() < until, "the service's output is missing"
 try:
     secret.remove()
-    raise AssertionError("it is in use")
+    raise AssertionError("a secret in use was removed")
 except docker.errors.APIError as error:
     assert "is in use by the following service: web" in str(error), error
 kinds = [event["Type"] + " " + event["Action"] for event in
     client.events(decode=True, since=1, until=int(time.time()) + 1)]
 assert {"secret create", "service create", "container start"} <= set(kinds), kinds
-# Nothing is taken and then dropped without a word.
+# Unsupported fields must cause an error or a warning, and never be ignored silently.
 def post(path, body, **params):
     answer = client.api._post_json(client.api._url(path), body, params=params)
     return answer.status_code, answer.text
@@ -343,7 +343,7 @@ service.remove()
 secret.remove()
 try:
     client.secrets.get("one")
-    raise AssertionError("it is gone")
+    raise AssertionError("the removed secret still exists")
 except docker.errors.NotFound:
     pass
 assert client.nodes.list()[0].attrs["ManagerStatus"]["Leader"]
@@ -450,14 +450,18 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     daemon.stop();
 }
 
-/// Returns the first shell block that follows `part` in the documentation.
+/// Returns the first shell block after the text `part` in the Docker guide.
 fn lines_of_docs(part: &str) -> String {
     let text = std::fs::read_to_string(
         coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"),
     );
     let text = text.expect("the guide exists");
     let (_, part) = text.split_once(part).expect("the guide has this section");
-    part.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("lines").to_owned()
+    part.split("```")
+        .nth(1)
+        .and_then(|block| block.strip_prefix("sh\n"))
+        .expect("the section has a shell block")
+        .to_owned()
 }
 
 #[test]
@@ -493,7 +497,7 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
     node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
-    // Docker reports the new context on stderr.
+    // Ignore stderr, where Docker reports the new context.
     let run = shell(&here(lines_of_docs("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");
     let root = shell("docker --context coffer ps");

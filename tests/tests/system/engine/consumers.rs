@@ -34,7 +34,7 @@ fn start(engine: &Engine, name: &str, flags: &[&str]) {
     wait_until("the container has started", || !reads(engine, name).is_empty());
 }
 
-/// Removes containers, and then the engine's volume.
+/// Removes the named containers, and then removes the volume from the engine.
 fn remove(engine: &Engine, names: &[&str]) {
     docker(engine, &[&["rm", "-f"], names].concat()).assert_ok();
     docker(engine, &["volume", "rm", "shop"]).assert_ok();
@@ -111,8 +111,8 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     daemon.stop();
 }
 
-/// A script that takes a lease on a file while its opens are still queued for the observer. It then
-/// prints a line and holds the lease until stdin closes.
+/// A script that takes a lease on a file while the daemon's fanotify observer still has queued
+/// events for it. The script then prints a line, and holds the lease until stdin closes.
 const LEASE: &str = "import fcntl, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
 while True:
@@ -121,11 +121,11 @@ while True:
     except BlockingIOError: pass
 print(flush=True)
 sys.stdin.read()";
-/// The kernel makes other opens wait this long for a lease.
+/// How long the kernel blocks other opens of a leased file before it breaks the lease.
 const LEASE_BREAK: Duration = Duration::from_secs(45);
 
 #[test]
-fn hostile_volume_reader_blocks_nothing_and_gap_is_reported() {
+fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(node) = node_beside(&engine) else { return };
     if Command::new("python3").arg("--version").output().is_err() {
@@ -231,7 +231,8 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     create_volume(&node);
     node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
     let key = node.coffer(&["swarm", "unlock-key", "-q"]).assert_ok();
-    // A signal sent through the engine would count as a manual stop.
+    // Signal this container once. If the daemon sent the signal through the engine, Docker would
+    // treat it as a manual stop and not restart the container after the reboot.
     start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
     wait_for_consumers(&node, "web pw@1 signal\n");
     assert_eq!(rotate(&node, "two").code, Some(0));

@@ -48,8 +48,8 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let health = ["--health-cmd", "test -e /run/secrets/pw", "--health-interval", "100ms"];
     let all = [&create[..], &grants, &health, &[image, "sh", "-c", READER]].concat();
     wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
-    let (said, _) = node.logs_with("web", "reads one");
-    assert!(said.contains("conf port=1 plain web 0"), "{said}");
+    let (output, _) = node.logs_with("web", "reads one");
+    assert!(output.contains("conf port=1 plain web 0"), "{output}");
     node.assert_no_mount();
     wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
@@ -198,9 +198,9 @@ fn container_starts_with_its_service_settings() {
     let create = ["service", "create", "-d", "--name", "web"];
     let all = [&create[..], &flags, &[image, "sh", "-c", script]].concat();
     wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
-    let (said, _) = node.logs_with("web", "closed");
-    assert!(said.contains("reads one from the node") && said.contains("writes"), "{said}");
-    assert!(said.contains("10.0.0.1 db"), "{said}");
+    let (output, _) = node.logs_with("web", "closed");
+    assert!(output.contains("reads one from the node") && output.contains("writes"), "{output}");
+    assert!(output.contains("10.0.0.1 db"), "{output}");
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     assert_eq!(container["Labels"]["a"], "b");
     let path = format!("/containers/{}/json", container["Id"].as_str().unwrap());
@@ -222,8 +222,8 @@ fn container_starts_with_its_service_settings() {
     node.coffer(&["service", "scale", "-d", "web=2"]).assert_ok();
     let more = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
     node.coffer(&more).assert_ok();
-    let (said, _) = node.logs_with("web", "closed");
-    assert!(said.contains("reads one"), "{said}");
+    let (output, _) = node.logs_with("web", "closed");
+    assert!(output.contains("reads one"), "{output}");
     daemon.stop();
 }
 

@@ -15,7 +15,7 @@ fn make(engine: &Engine, path: &str, body: &Value) {
 }
 
 #[test]
-fn swarm_secrets_are_imported_without_leaving_a_service() {
+fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(image) = engine.image() else { return };
     let Some(node) = Node::for_test() else { return };

@@ -192,7 +192,7 @@ impl Machine<'_> {
 #[test]
 fn three_stacks_are_deployed_updated_and_removed() {
     if std::env::var_os("COFFER_STACKS").is_none() {
-        return skipped("a long run: set COFFER_STACKS=1");
+        return skipped("takes minutes; set COFFER_STACKS=1 to run it");
     }
     let engine = Engine::with_networks().expect("an engine runs here");
     build_images(&engine);

@@ -1,4 +1,5 @@
-//! docker-py's own integration suites, unmodified, against a Coffer manager and against a Docker Engine.
+//! Runs docker-py's unmodified integration suites against both a Coffer manager and a Docker
+//! Engine.
 //!
 //! `COFFER_SUITES=1 cargo test -p coffer-tests --test system engine::suites -- --nocapture`
 
@@ -92,7 +93,7 @@ fn listed(part: &str) -> BTreeSet<&str> {
 #[test]
 fn docker_py_failures_match_the_documentation() {
     if std::env::var_os("COFFER_SUITES").is_none() {
-        return skipped("a long run: set COFFER_SUITES=1");
+        return skipped("takes minutes; set COFFER_SUITES=1 to run it");
     }
     let source = python_source("docker", VERSION).expect("PyPI has docker-py");
     let libraries = python("docker-suites", &PACKAGES).expect("PyPI has docker-py's dependencies");

@@ -10,7 +10,7 @@ use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
 use super::tutorial::{TutorialCommand, output_matches, read};
 
-/// Docker Swarm already uses the default port.
+/// The node port for Coffer, because Docker Swarm already uses the default one.
 const PORT: u16 = 2378;
 /// Read-only commands, which are retried until their output matches.
 const READ_ONLY_COMMANDS: [&str; 2] = ["volume ps", "docker exec"];
@@ -141,8 +141,8 @@ fn docker_swarm_guide_works_as_written() {
     assert_eq!(machines.containers(), before, "no container should restart");
     let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
     wait_until("all three containers are listed as consumers", || {
-        let said = readers().stdout;
-        said.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
+        let output = readers().stdout;
+        output.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
     });
     let used = machines.run(0, "coffer volume rm shop");
     assert!(used.stderr.contains("volume shop is in use by container web."), "{used:?}");

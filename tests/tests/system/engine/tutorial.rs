@@ -10,7 +10,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::hosts::Hosts;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
-/// Subcommands that Docker lacks, and the comment that marks other lines as Coffer-only.
+/// The subcommands that Docker lacks. Other Coffer-only lines end with `COFFER_ONLY_MARKER`.
 const COFFER_ONLY_COMMANDS: &[&str] = &["secret rotate", "secret rollback"];
 const COFFER_ONLY_MARKER: &str = " # coffer only";
 
@@ -47,10 +47,10 @@ pub(super) fn read(text: &str) -> (Vec<TutorialCommand>, String) {
 }
 
 /// Returns whether an output line matches the expected one, in which `...` is a wildcard.
-fn line_matches(said: &str, expected: &str) -> bool {
+fn line_matches(output: &str, expected: &str) -> bool {
     let parts: Vec<&str> = expected.split("...").collect();
-    let [first, middle @ .., last] = &parts[..] else { return said.trim_end() == expected };
-    let Some(mut rest) = said.strip_prefix(first) else { return false };
+    let [first, middle @ .., last] = &parts[..] else { return output.trim_end() == expected };
+    let Some(mut rest) = output.strip_prefix(first) else { return false };
     for part in middle {
         let Some(at) = rest.find(part) else { return false };
         rest = &rest[at + part.len()..];
@@ -59,9 +59,9 @@ fn line_matches(said: &str, expected: &str) -> bool {
 }
 
 pub(super) fn output_matches(run: &Run, expected: &[String]) -> bool {
-    let said = format!("{}{}", run.stdout, run.stderr);
+    let output = format!("{}{}", run.stdout, run.stderr);
     // Accept any order, because lists are sorted by hostname and all test hosts have the same one.
-    let mut lines: Vec<&str> = said.lines().collect();
+    let mut lines: Vec<&str> = output.lines().collect();
     expected.iter().all(|expected| {
         let found = lines.iter().position(|line| line_matches(line, expected));
         found.map(|at| lines.remove(at)).is_some()
@@ -200,8 +200,8 @@ fn run_tutorial(is_docker: bool) {
             None => shell.check(typed),
         }
         if typed.line.ends_with("--autolock=true") {
-            // The other managers lock their disks within seconds, which a person typing would not
-            // notice.
+            // Wait for the other managers to lock their disks. A person typing the commands would
+            // be slow enough not to need this.
             wait_until("every disk is locked", || nodes.iter().all(is_locked));
         }
     }

@@ -11,7 +11,7 @@ use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, binaries, cluster, skipped, wait_until};
 use rustix::process::Signal;
 
-/// Compose and its Python dependencies.
+/// The Debian packages for Compose and its Python dependencies.
 const PACKAGES: [&str; 20] = [
     "docker-compose",
     "python3-attr",
@@ -41,8 +41,14 @@ fn documented() -> (String, String) {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
     let (_, part) = text.split_once("## Plain Compose").expect("the guide has this section");
     let mut blocks = part.split("```").skip(1).step_by(2);
-    let file = blocks.next().and_then(|block| block.strip_prefix("yaml\n")).expect("a file");
-    let lines = blocks.next().and_then(|block| block.strip_prefix("sh\n")).expect("lines");
+    let file = blocks
+        .next()
+        .and_then(|block| block.strip_prefix("yaml\n"))
+        .expect("the section has a YAML block");
+    let lines = blocks
+        .next()
+        .and_then(|block| block.strip_prefix("sh\n"))
+        .expect("the section has a shell block");
     let image = "image: box:1\n    command: sleep 1000\n    network_mode: none";
     (file.replace("image: nginx:1.27", image), lines.to_owned())
 }
@@ -132,7 +138,7 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     });
     let used = node.coffer(&["volume", "rm", "shop"]);
     assert!(used.stderr.contains("volume shop is in use by"), "{used:?}");
-    // The kernel owns the memory and the mount, so both outlive the daemon.
+    // The volume's memory and mount belong to the kernel, so both outlive the daemon.
     daemon.stop_with(Signal::KILL);
     let run = reads();
     assert_eq!(run.stdout, "two", "{run:?}");
@@ -216,21 +222,21 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
 
 fn round(node: &Node, compose: &str) {
     let run = |lines: &str| run_script(node, compose, &node.socket(), lines);
-    let said = |lines: &str| {
+    let output = |lines: &str| {
         let run = run(lines);
         assert_eq!(run.code, Some(0), "{compose}: {lines}: {run:?}");
         run.stdout
     };
-    said("docker compose up -d");
-    let listed = said("docker compose ps");
+    output("docker compose up -d");
+    let listed = output("docker compose ps");
     assert!(listed.lines().any(|line| line.contains("web") && line.contains("Up")), "{listed}");
     wait_until("the container's output appears", || {
-        said("docker compose logs web").contains("read one")
+        output("docker compose logs web").contains("read one")
     });
-    assert_eq!(said("docker compose exec -T web cat /run/secrets/db-password"), "one");
+    assert_eq!(output("docker compose exec -T web cat /run/secrets/db-password"), "one");
     // In the foreground, Compose follows the container until it exits.
     let job = run("docker compose --profile once up --exit-code-from job job");
     assert!(job.code == Some(3) && job.stdout.contains(" one\n"), "{compose}: {job:?}");
-    said("docker compose --profile once down -v -t 0");
-    assert_eq!(said("docker ps -aq; docker network ls -q -f type=custom"), "");
+    output("docker compose --profile once down -v -t 0");
+    assert_eq!(output("docker ps -aq; docker network ls -q -f type=custom"), "");
 }

@@ -50,7 +50,7 @@ fn a_stale_read_is_found() {
     assert_violation(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 6)], "stale", true);
     // The stale read is found even if its index is recent.
     assert_violation(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 9)], "old version", true);
-    // A newer read before an older one.
+    // A read returns the new value, and a later read returns the old one.
     let two = write(20, 90, 2, 2, 7);
     assert_violation(
         &[first, two, read(30, 40, 2, 2, 7), read(50, 60, 1, 1, 7)],

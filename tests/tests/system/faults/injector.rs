@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use super::ring::FaultyCluster;
 
 /// The duration of a fault, which spans several elections.
-const LASTS_MS: usize = 2_500;
+const FAULT_DURATION_MS: usize = 2_500;
 const KINDS: usize = 19;
 /// The clock steps: an hour and a year, in both directions.
 const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
@@ -46,7 +46,9 @@ fn run_fault_rounds(ring: &FaultyCluster, rng: &mut SeededRng, start: Instant, l
         let victim = victim(ring, rng);
         let word = one(ring, rng, kind, victim);
         println!("{:>6} ms: {word}", start.elapsed().as_millis());
-        sleep(Duration::from_millis(u64::try_from(500 + rng.below(LASTS_MS)).expect("short")));
+        sleep(Duration::from_millis(
+            u64::try_from(500 + rng.below(FAULT_DURATION_MS)).expect("the duration fits in u64"),
+        ));
         round += 1;
         // Sometimes skip healing, so that the next fault overlaps this one.
         if round % 3 != 0 {
@@ -105,7 +107,7 @@ fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) ->
             format!("{victim} and {other} are cut off from each other")
         }
         8 => {
-            let delay = u64::try_from(10 + rng.below(150)).expect("short");
+            let delay = u64::try_from(10 + rng.below(150)).expect("the duration fits in u64");
             for (from, to) in pairs(count) {
                 ring.rule(from, to, |rule| rule.delay_ms = delay);
             }
@@ -142,24 +144,26 @@ fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
     let Some((at, disk)) = ring.disk() else { return "nothing".to_owned() };
     let what = match kind {
         12 | 14 => {
-            disk.set(|trouble| trouble.is_full = true);
+            disk.set(|faults| faults.is_full = true);
             "is full"
         }
         13 | 15 => {
-            disk.set(|trouble| trouble.fails_writes = true);
+            disk.set(|faults| faults.fails_writes = true);
             "fails all writes"
         }
         16 => {
-            disk.set(|trouble| trouble.fails_flushes = 1);
+            disk.set(|faults| faults.fails_flushes = 1);
             "fails one flush"
         }
         17 => {
-            disk.set(|trouble| trouble.hangs = true);
+            disk.set(|faults| faults.hangs = true);
             "hangs"
         }
         _ => {
-            disk.set(|trouble| trouble.flush_ms = 50);
-            sleep(Duration::from_millis(u64::try_from(200 + rng.below(500)).expect("short")));
+            disk.set(|faults| faults.flush_ms = 50);
+            sleep(Duration::from_millis(
+                u64::try_from(200 + rng.below(500)).expect("the duration fits in u64"),
+            ));
             ring.kill(at);
             "loses power while it is slow"
         }

@@ -22,8 +22,8 @@ pub fn violations(calls: &[Call]) -> Vec<String> {
 
 type Wrong = Vec<String>;
 
-/// Visits calls in start order, each with the highest response that had completed before it
-/// started.
+/// Visits the calls in the order they started. Each is passed along with the highest-valued call
+/// that completed before it started.
 fn after(
     calls: &[&Call],
     mut look: impl FnMut(&Call, Option<(&Call, u64)>),

@@ -18,7 +18,7 @@ pub struct FaultyCluster<'a> {
     proxies: Proxies,
     /// The faulty disk, with the index of its manager.
     disk: Option<(usize, BadDisk)>,
-    /// Decides what the disk keeps after a power loss.
+    /// The random source that decides what the disk keeps after a power loss.
     rng: Mutex<SeededRng>,
     /// Whether clocks can be set.
     pub has_clocks: bool,
@@ -68,10 +68,10 @@ impl<'a> FaultyCluster<'a> {
 
     /// Joins a node through the first manager. Returns whether that succeeded.
     pub fn join(&self, node: &Node) -> bool {
-        let said = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
+        let output = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
         let proxy_addr = self.nodes[0].advertised().expect("the node has an address");
-        let join = ["swarm", "join", "--token", said.stdout.trim(), proxy_addr];
-        said.code == Some(0) && node.coffer(&join).code == Some(0)
+        let join = ["swarm", "join", "--token", output.stdout.trim(), proxy_addr];
+        output.code == Some(0) && node.coffer(&join).code == Some(0)
     }
 
     fn daemon(&self, at: usize) -> MutexGuard<'_, Option<Daemon<'a>>> {
@@ -95,7 +95,7 @@ impl<'a> FaultyCluster<'a> {
     pub fn start(&self, at: usize) {
         let mut daemon = self.daemon(at);
         if let Some(disk) = self.disk_of(at) {
-            disk.set(|trouble| trouble.heal());
+            disk.set(|faults| faults.heal());
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
@@ -130,7 +130,7 @@ impl<'a> FaultyCluster<'a> {
     pub fn end(&self, at: usize) {
         let mut daemon = self.daemon(at);
         if let Some(disk) = self.disk_of(at) {
-            disk.set(|trouble| trouble.heal());
+            disk.set(|faults| faults.heal());
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;

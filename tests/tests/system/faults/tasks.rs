@@ -19,7 +19,7 @@ use rustix::process::Signal;
 const SHORT: Duration = Duration::from_secs(20);
 const KINDS: usize = 5;
 /// The maximum duration of a fault, and of the pause after it.
-const LASTS_MS: usize = 2_500;
+const FAULT_DURATION_MS: usize = 2_500;
 
 /// Three hosts, each with a supervised daemon.
 struct SupervisedCluster<'a> {
@@ -38,11 +38,12 @@ impl SupervisedCluster<'_> {
     /// Injects one fault, heals it, and returns a description.
     fn inject_fault(&mut self, rng: &mut SeededRng) -> String {
         let (kind, at) = (rng.below(KINDS), rng.below(self.nodes.len()));
-        let lasts = Duration::from_millis(u64::try_from(300 + rng.below(LASTS_MS)).unwrap());
+        let lasts =
+            Duration::from_millis(u64::try_from(300 + rng.below(FAULT_DURATION_MS)).unwrap());
         match kind {
             0 => {
                 let daemon = supervisor::daemon(&self.nodes[at]);
-                // The daemon may have just been replaced.
+                // Ignore errors, because the daemon may have just been replaced.
                 daemon.signal(Signal::KILL).ok();
                 format!("the daemon of {at} is killed")
             }
@@ -98,8 +99,8 @@ impl Drop for SupervisedCluster<'_> {
 /// Creates a directory that every task can see and write to.
 fn open_folder() -> PathBuf {
     let built = coffer_tests::binaries::folder();
-    // Tasks have private temporary directories, so they cannot see a build directory under the
-    // host's.
+    // Tasks have private temporary directories, so they cannot see a build directory that is inside
+    // one of the host's.
     let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
     let parent = if is_hidden { Path::new("/var/cache") } else { built };
     let folder = parent.join(coffer_tests::scratch::random_name());
@@ -128,15 +129,15 @@ fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsiz
 }
 
 fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
-    let mut ground =
+    let mut supervised =
         SupervisedCluster { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
-    (0..nodes.len()).for_each(|at| ground.start(at));
+    (0..nodes.len()).for_each(|at| supervised.start(at));
     let (first, others) = nodes.split_first().unwrap();
     first.coffer(&["swarm", "init"]).assert_ok();
     let token = cluster::token(first, "manager");
     others.iter().for_each(|node| drop(cluster::join(node, first, &token).word()));
     wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
-    ground
+    supervised
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     println!(
         "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
     );
-    let (mut ground, mut rng) = (form(&hosts, &nodes), SeededRng::new(seed));
+    let (mut supervised, mut rng) = (form(&hosts, &nodes), SeededRng::new(seed));
     let first = &nodes[0];
     for name in ["a", "b", "c"] {
         first.secret(name, b"v0");
@@ -166,17 +167,17 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
     let other = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
     first.coffer(&[&create[..], &other].concat()).assert_ok();
-    let said = || parse_reader_output(&fs::read_to_string(&log).unwrap());
-    let reached = |value: &str| said().0.iter().filter(|seen| seen.value == value).count();
+    let output = || parse_reader_output(&fs::read_to_string(&log).unwrap());
+    let reached = |value: &str| output().0.iter().filter(|seen| seen.value == value).count();
     wait_until("all tasks read the first value", || reached("v0") >= 3);
     let (is_over, done, start) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
         let _over = StopOnDrop(&is_over);
         scope.spawn(|| rotate(&nodes, &folder, &is_over, &done));
         while start.elapsed() < length {
-            let word = ground.inject_fault(&mut rng);
+            let word = supervised.inject_fault(&mut rng);
             println!("{:>6} ms: {word}", start.elapsed().as_millis());
-            sleep(Duration::from_millis(u64::try_from(rng.below(LASTS_MS)).unwrap()));
+            sleep(Duration::from_millis(u64::try_from(rng.below(FAULT_DURATION_MS)).unwrap()));
         }
     });
     let last = folder.join("last");
@@ -186,7 +187,7 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
         first.coffer(&["secret", "rotate", &both[0], &both[1]]).code == Some(0)
     });
     wait_until("all tasks read the final value", || reached("last") >= 3);
-    let (seen, faults) = said();
+    let (seen, faults) = output();
     // Readers whose supervisor died get errors until they are stopped.
     let (failed, wrong): (Vec<_>, Vec<_>) =
         faults.into_iter().partition(|line| line.split(' ').nth(1) == Some("failed"));
@@ -197,7 +198,7 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
         failed.len()
     );
     assert_eq!(wrong, Vec::<String>::new(), "seed {seed}");
-    for daemon in ground.daemons.iter_mut().rev().filter_map(Option::take) {
+    for daemon in supervised.daemons.iter_mut().rev().filter_map(Option::take) {
         daemon.stop();
     }
     fs::remove_dir_all(&folder).ok();

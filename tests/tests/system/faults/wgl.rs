@@ -30,12 +30,13 @@ pub fn judge(calls: &[Call]) -> Verdict {
 
 struct Search<'a> {
     calls: &'a [Call],
-    /// The visited states, each a set of placed calls and the resulting value.
+    /// The visited states. Each is a set of calls that have been ordered so far, and the register's
+    /// resulting value.
     seen: HashSet<(Vec<u64>, u64)>,
     steps: usize,
 }
 
-/// One placed call, with the state needed to backtrack.
+/// A call that has been added to the order, with the state needed to backtrack.
 struct Placed {
     call: usize,
     value_before: u64,
@@ -68,7 +69,7 @@ impl Search<'_> {
         }
     }
 
-    /// Returns whether every completed call has been placed.
+    /// Returns whether every completed call has been added to the order.
     fn is_over(&self, done: &[u64]) -> bool {
         (0..self.calls.len()).all(|at| is_set(done, at) || self.calls[at].end == u64::MAX)
     }

@@ -12,7 +12,7 @@ use coffer_tests::{Node, Operator, skipped, wait_for, wait_until};
 
 use super::{assert_still_serving, kib};
 
-/// More than the daemon's connection limit (`CONNECTIONS`).
+/// A number of connections that exceeds the daemon's limit.
 const TOO_MANY: usize = 1_100;
 /// The environment variable that overrides the connection count. Each connection then waits for a
 /// free slot.
@@ -103,8 +103,8 @@ fn frame_floods_on_the_socket_use_little_memory() {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
         connection.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
         connection.write_all(&[PREFACE, &settings, &first].concat()).unwrap();
-        let said = (0..100_000).take_while(|count| connection.write_all(&next(*count)).is_ok());
-        println!("{what}: {} accepted", said.count());
+        let accepted = (0..100_000).take_while(|count| connection.write_all(&next(*count)).is_ok());
+        println!("{what}: {} accepted", accepted.count());
     }
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB");
@@ -137,7 +137,7 @@ fn idle_connections_are_evicted_for_active_clients() {
             _ => {}
         }
         if silent.len() > 4 * TOO_MANY {
-            // The daemon hung up on these long ago.
+            // Drop the oldest connections, which the daemon has already closed.
             silent.drain(..TOO_MANY);
         }
         if count == 0 {
@@ -182,7 +182,8 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         let silent = operator.run_as(|node| {
             let connect = |_| {
                 let mut connection = UnixStream::connect(node.socket()).unwrap();
-                // The user with the most connections loses the oldest, which may be this one.
+                // Ignore errors. The daemon evicts the oldest connection of the user who has the
+                // most, which may be this one.
                 connection.write_all(greeting).ok();
                 connection
             };

@@ -1,4 +1,4 @@
-//! HTTP/1 requests that no Docker client makes.
+//! Tests malformed and unusual HTTP/1 requests on the socket.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

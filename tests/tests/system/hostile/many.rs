@@ -87,7 +87,7 @@ const SECRET_KIB_MAX: u64 = 2;
 
 // Case 54.
 #[test]
-fn cost_per_secret_does_not_grow_with_their_number() {
+fn cost_per_secret_stays_constant_as_the_store_grows() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);

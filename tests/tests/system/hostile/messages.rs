@@ -77,7 +77,8 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
                     | CallRule::Authenticated
             );
             let expected = match *path {
-                // Rejected before the message is read, because this node is already in a cluster.
+                // This call is rejected before its message is read, because the node is already in
+                // a cluster.
                 "/coffer.v1.Backup/Restore" => Code::FailedPrecondition,
                 _ if is_open => Code::Internal,
                 _ => Code::PermissionDenied,
@@ -96,7 +97,7 @@ fn million_tiny_fields_use_bounded_memory() {
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let before = kib(&daemon, "VmHWM");
-    // Repeated fields of the request itself, and of a nested message.
+    // Try repeated fields in the request itself, and in a nested message.
     for (path, number, is_inside) in [
         ("Secrets/Create", 1, false),
         ("Secrets/Rotate", 1, false),

@@ -9,8 +9,8 @@ use tonic::Code;
 
 /// Returns each record's call and outcome, oldest first, excluding audit queries.
 fn records(node: &Node) -> Vec<(String, String)> {
-    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
-    let records = said.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let output = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
+    let records = output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let pairs = records.map(|record| (text(&record["Call"]), text(&record["Outcome"])));
     pairs.filter(|(call, _)| !call.contains("Audit/")).collect()

@@ -108,9 +108,9 @@ impl Api<'_> {
     /// rejected.
     fn ask(&self, own: &Pair, request: &str, body: &str) -> String {
         let asking = async {
-            let mut said = Vec::new();
-            self.send(own, request, body).await?.read_to_end(&mut said).await?;
-            Ok::<_, io::Error>(String::from_utf8_lossy(&said).into_owned())
+            let mut response = Vec::new();
+            self.send(own, request, body).await?.read_to_end(&mut response).await?;
+            Ok::<_, io::Error>(String::from_utf8_lossy(&response).into_owned())
         };
         self.runtime.block_on(asking).unwrap_or_default()
     }
@@ -124,19 +124,19 @@ impl Api<'_> {
     fn follow(&self, own: &Pair) -> Option<TlsStream<TcpStream>> {
         let following = async {
             let mut stream = self.send(own, "GET /events", "").await?;
-            let mut said = [0; 12];
-            stream.read_exact(&mut said).await?;
-            Ok::<_, io::Error>((stream, said))
+            let mut response = [0; 12];
+            stream.read_exact(&mut response).await?;
+            Ok::<_, io::Error>((stream, response))
         };
-        let (stream, said) = self.runtime.block_on(following).ok()?;
-        (said == *b"HTTP/1.1 200").then_some(stream)
+        let (stream, response) = self.runtime.block_on(following).ok()?;
+        (response == *b"HTTP/1.1 200").then_some(stream)
     }
 
     /// Waits until the other side closes.
     fn wait_for_close(&self, mut stream: TlsStream<TcpStream>) {
-        let mut said = Vec::new();
+        let mut response = Vec::new();
         let ended = async {
-            timeout(coffer_tests::wait::WAIT_TIMEOUT, stream.read_to_end(&mut said)).await
+            timeout(coffer_tests::wait::WAIT_TIMEOUT, stream.read_to_end(&mut response)).await
         };
         // EOF and an error both count as closed.
         assert!(self.runtime.block_on(ended).is_ok(), "the connection stayed open");

@@ -36,7 +36,7 @@ fn assert_nowhere(node: &Node, what: &str, needle: &[u8]) {
     }
 }
 
-/// Builds a standalone disk key from one generation's bytes.
+/// Builds a disk key from raw key bytes.
 fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
     DiskKey::filled(|key| key.copy_from_slice(bytes)).unwrap()
 }

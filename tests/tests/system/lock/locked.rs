@@ -74,7 +74,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     try_unlock(&node, &key).refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
-    // Three wrong keys, the right one, and at least one try as another user.
+    // Expect three wrong keys, the correct key, and (as root) at least one attempt by another user.
     let least = 4 + usize::from(is_root());
     assert!(tried.count() >= least, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
@@ -143,9 +143,9 @@ fn rotated_unlock_key_replaces_the_old_one() {
     node.coffer(&["swarm", "unlock-key", "--rotate"])
         .refused_by_daemon("cannot rotate because autolock is not turned on");
     let old = lock(&node);
-    let said = node.coffer(&["swarm", "unlock-key", "--rotate"]).assert_ok();
-    assert!(said.starts_with("Successfully rotated manager unlock key.\n\n"), "{said}");
-    let new = key_in(&said);
+    let output = node.coffer(&["swarm", "unlock-key", "--rotate"]).assert_ok();
+    assert!(output.starts_with("Successfully rotated manager unlock key.\n\n"), "{output}");
+    let new = key_in(&output);
     assert_ne!(old, new);
     daemon.kill();
     let daemon = node.start();

@@ -1,4 +1,4 @@
-//! A new unlock key changes no disk until a client has received it.
+//! Checks that a new unlock key is not applied to any disk until a client has received it.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -18,14 +18,15 @@ fn is_pending(node: &Node) -> bool {
     node.coffer(&["status"]).stdout.contains("a new unlock key is pending")
 }
 
-/// Returns the version of a disk's key after the managers have applied all committed changes.
+/// Returns the version of the unlock key that protects a node's disk, once the managers have
+/// applied all committed changes.
 fn settled_version(node: &Node) -> Option<u32> {
     Wire::of(node).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disks settle");
     lock_version(node)
 }
 
 #[test]
-fn unprinted_unlock_key_locks_no_disk() {
+fn disks_stay_unlocked_until_the_key_is_printed() {
     let Some(nodes) = cluster::nodes::<2>() else { return };
     let _daemons = cluster::form(&nodes);
     let [one, two] = &nodes;
@@ -33,7 +34,7 @@ fn unprinted_unlock_key_locks_no_disk() {
     assert_eq!([one, two].map(settled_version), [None; 2]);
     assert!(stderr.contains("cannot print the new unlock key"), "{stderr}");
     assert!(is_pending(one) && is_pending(two));
-    // The pending key outlives the data key that sealed it.
+    // The pending unlock key must survive a rotation of the data key that encrypts it.
     assert_eq!(one.coffer(&["swarm", "rotate-keys"]).code, Some(0));
     cluster::wait_for_newer_key(&[one, two], 1);
     let shown = two.coffer(&["swarm", "unlock-key"]);
@@ -44,7 +45,7 @@ fn unprinted_unlock_key_locks_no_disk() {
 }
 
 #[test]
-fn a_rotation_that_commits_late_changes_no_disk() {
+fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let key = lock(&node);
@@ -59,7 +60,7 @@ fn a_rotation_that_commits_late_changes_no_disk() {
     daemon.kill();
     let daemon = node.start();
     unlock(&node, &key);
-    // Scripts get the active key, and activate nothing.
+    // With `-q`, the command prints the active key and does not activate the pending one.
     let quiet = node.coffer(&["swarm", "unlock-key", "-q"]);
     assert!(quiet.stdout.trim() == key && quiet.stderr.contains("is pending"), "{quiet:?}");
     assert_eq!(settled_version(&node), Some(1));
@@ -72,7 +73,7 @@ fn a_rotation_that_commits_late_changes_no_disk() {
 }
 
 #[test]
-fn a_docker_client_activates_the_key_by_receiving_it() {
+fn unlock_key_activates_once_a_docker_client_receives_it() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     assert!(docker(&node, &docker_update(&node, ""), ON).contains(" 200 "));
@@ -83,7 +84,8 @@ fn a_docker_client_activates_the_key_by_receiving_it() {
     deaf.shutdown(Shutdown::Read).unwrap();
     deaf.write_all(b"GET /swarm/unlockkey HTTP/1.1\r\nHost: docker\r\n\r\n").unwrap();
     wait_until("the daemon closes the connection", || deaf.write(&[]).is_err());
-    // An activation would be committed before this write.
+    // Make a write. If the key had been activated, that would be committed before this write
+    // returns.
     node.secret("s", b"value");
     assert_eq!(settled_version(&node), None);
     let response = docker(&node, "GET /swarm/unlockkey", "");
@@ -96,7 +98,7 @@ fn a_docker_client_activates_the_key_by_receiving_it() {
 }
 
 #[test]
-fn status_warns_until_the_first_key_is_printed() {
+fn status_warns_until_the_unlock_key_is_printed() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     run_unread(&node, &["swarm", "init", "--autolock"]);

@@ -1,4 +1,4 @@
-//! Autolock with several managers.
+//! Tests autolock in clusters with several managers.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -41,9 +41,9 @@ fn join<'a>(first: &Node, node: &'a Node) -> Daemon<'a> {
 #[track_caller]
 fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     let daemon = Daemon::start(node, cofferd_at(node, addr));
-    let said = first.coffer(&["swarm", "join-token", "manager"]).assert_ok();
+    let output = first.coffer(&["swarm", "join-token", "manager"]).assert_ok();
     let command =
-        said.lines().find(|line| line.contains("--token")).expect("the join command is printed");
+        output.lines().find(|line| line.contains("--token")).expect("the join command is printed");
     let mut words = command.split_whitespace().skip(4);
     let (token, addr) = (words.next().unwrap(), words.next().unwrap());
     node.coffer(&["swarm", "join", "--token", token, addr]).assert_ok();
@@ -55,7 +55,7 @@ fn nodes(count: usize) -> Option<Vec<Node>> {
 }
 
 #[test]
-fn autolock_and_a_new_key_reach_every_manager() {
+fn autolock_and_key_rotation_apply_to_every_manager() {
     let Some(nodes) = nodes(4) else { return };
     let [one, two, three, late] = nodes.as_slice() else { unreachable!("there are four nodes") };
     let first = one.start_cluster();

@@ -250,7 +250,8 @@ impl Evaluator<'_> {
             let steps = values.windows(2).map(|two| two[1] - two[0]);
             match function {
                 "changes" => f64::from(
-                    u16::try_from(steps.filter(|step| *step != 0.0).count()).expect("few"),
+                    u16::try_from(steps.filter(|step| *step != 0.0).count())
+                        .expect("the count fits in u16"),
                 ),
                 "increase" => steps.sum::<f64>(),
                 _ => steps.sum::<f64>() / took,

@@ -72,7 +72,7 @@ fn documented_metrics_match_served_metrics() {
         assert!(!all || missing.is_empty(), "{document} does not name {missing:?}");
         assert!(named.len() > 10, "{document}: {named:?}");
     }
-    // Each alert says what to do.
+    // Each alert must have an expression, a severity, a summary and a description.
     let alerts = read("alerts.yml");
     let of = |key: &str| alerts.lines().filter(|line| line.contains(key)).count();
     assert!(of("- alert:") > 10);

@@ -46,8 +46,8 @@ fn malformed_or_idle_clients_do_not_block_others() {
         ),
     ] {
         // The response may be lost if the connection is closed with unread bytes.
-        let said = exchange(&addr, &request).unwrap_or_default();
-        assert!(said.is_empty() || said.starts_with(expected), "{expected}: {said}");
+        let response = exchange(&addr, &request).unwrap_or_default();
+        assert!(response.is_empty() || response.starts_with(expected), "{expected}: {response}");
     }
     // Exceed the connection limit. A client that sends its request promptly must still be served.
     let mut silent: Vec<_> = (0..400).map(|_| TcpStream::connect(&addr).unwrap()).collect();

@@ -1,4 +1,4 @@
-//! Health and readiness.
+//! Tests the health and readiness endpoints.
 
 use std::time::Duration;
 

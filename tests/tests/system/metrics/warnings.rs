@@ -28,7 +28,7 @@ use serde_json::Value;
 use crate::metrics::alerts::Pages;
 
 /// How long a warning must persist.
-const LASTS: Duration = Duration::from_secs(1);
+const MIN_DURATION: Duration = Duration::from_secs(1);
 
 /// A node whose status and metrics the test polls.
 struct WatchedNode<'a> {
@@ -119,7 +119,7 @@ impl<'a> WatchedNode<'a> {
         pages.firing()
     }
 
-    /// Returns the firing alerts, except the one that a slow test machine's disk can trigger.
+    /// Returns the firing alerts, except `CofferDiskSlow`, which a slow test machine can trigger.
     fn relevant_alerts(&self) -> Vec<String> {
         let mut alerts = self.alerts();
         alerts.retain(|alert| alert != "CofferDiskSlow");
@@ -140,7 +140,7 @@ fn wait_for_warning(text: &str, by: &[&WatchedNode<'_>]) {
         let firing: BTreeSet<_> = by.iter().flat_map(|one| one.alerts()).collect();
         expected.iter().all(|alert| firing.contains(*alert))
     });
-    wait_until_lasting(row.text, LASTS, is_reported);
+    wait_until_lasting(row.text, MIN_DURATION, is_reported);
     wait_until(&format!("the doctor: {}", row.text), || {
         by.iter().all(|one| one.doctor_reports(row))
     });
@@ -157,7 +157,7 @@ fn kinds(one: &WatchedNode<'_>) -> BTreeSet<&'static str> {
         let row = WARNINGS.iter().find(|row| row.is(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
     };
-    // Only the manager that is asked knows whether its own read succeeded.
+    // Exclude this warning, because each manager reports it only about itself.
     let is_shared = |text: &&str| *text != "this manager cannot serve reads";
     one.warnings().iter().map(|(text, _)| row(text)).filter(is_shared).collect()
 }

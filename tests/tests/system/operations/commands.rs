@@ -1,5 +1,6 @@
-//! The operator's commands. The operator is hasty but follows the rules: a disk is destroyed only
-//! after a command has reported that the cluster no longer needs it.
+//! The operator's commands. The operator does not pause between commands, but follows the
+//! documented rules: a disk is destroyed only after a command has reported that the cluster no
+//! longer needs it.
 
 use std::fs::File;
 use std::process::Stdio;
@@ -10,9 +11,10 @@ use coffer_tests::Run;
 use super::Cluster;
 use super::machine::{Machine, Vote};
 
-/// A command that takes longer is interrupted. It usually waits for a node that is down.
+/// The time after which a command is interrupted. A command this slow is usually waiting for a node
+/// that is down.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Enough for a root rotation, which waits 30 s for a node that is down.
+/// The timeout for a root rotation, which waits 30 s for a node that is down.
 const ROOT_ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,13 +210,13 @@ impl Cluster<'_> {
         self.journal.count("command", &format!("{operation:?} {outcome}"));
         let error = run.stderr.lines().last().unwrap_or_default();
         self.journal.note(&format!("{operation:?} {outcome} {error}"));
-        // An earlier command may still take effect after this one.
+        // Trust the result only if no earlier command could still take effect after this one.
         if run.code == Some(0) && vote != Vote::Unknown && !self.episode.has_compromised_root {
             self.learn_from_success(plan, &run);
         }
     }
 
-    /// Forgets whatever the command could change.
+    /// Marks everything that the command could change as unknown.
     fn assume_any_outcome(&mut self, plan: &Plan) {
         let machine = &mut self.machines[plan.target];
         match plan.operation {

@@ -1,4 +1,5 @@
-//! The faults of a run. None of them damages a disk, so the cluster must survive them all.
+//! The faults injected during a run. None of them damages a disk, so the cluster must survive them
+//! all.
 
 use std::thread;
 use std::time::Duration;
@@ -38,7 +39,7 @@ impl Cluster<'_> {
             }
             _ => return self.lose_majority(victim),
         }
-        // A third of the victims stay down until the run needs them.
+        // Leave a third of the affected nodes down until they are needed for a majority.
         if self.random.below(3) > 0 || !self.has_majority() {
             self.start(victim);
         }
@@ -50,7 +51,7 @@ impl Cluster<'_> {
     }
 
     /// Keeps a manager offline through a change and a full outage, and then starts it first.
-    pub(super) fn keep_one_off_through_a_change(&mut self) {
+    pub(super) fn keep_manager_offline_during_change(&mut self) {
         if self.count(|one| one.vote == Vote::Yes) < 3 {
             return;
         }

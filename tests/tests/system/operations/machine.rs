@@ -1,4 +1,5 @@
-//! One machine of a run: its daemon, the commands typed on it, and what its operator knows.
+//! One machine under test: its daemon, the commands that run on it, and what the operator knows
+//! about it.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -21,14 +22,14 @@ const WORKER_THREADS: &str = "8";
 pub enum Vote {
     Yes,
     No,
-    /// A command that could change it has not succeeded, and may still take effect.
+    /// A command that could change the node's role has not succeeded, but may still take effect.
     Unknown,
 }
 
 pub struct Machine<'a> {
     pub node: &'a Node,
     pub address: String,
-    /// The node's ID, unless it is in no cluster or may have left.
+    /// The node's ID, or `None` if it is not in a cluster or may have left.
     pub id: Option<String>,
     pub vote: Vote,
     daemon: Option<Daemon<'a>>,
@@ -179,7 +180,8 @@ impl Call {
         let has_exited = self.exits_within(timeout);
         if !has_exited {
             kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
-            // Children of a background job inherit an ignored SIGINT.
+            // Fall back to SIGKILL, because a process started from a background shell job ignores
+            // SIGINT.
             if !self.exits_within(Duration::from_millis(300)) {
                 self.0.kill().unwrap();
             }

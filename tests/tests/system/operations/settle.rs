@@ -1,4 +1,4 @@
-//! Waits until every node has the role in its record and nothing is pending.
+//! Waits until every node has the role stored in its node record and no change is pending.
 //!
 //! The operator helps only where the documentation says so: by removing the records of nodes that
 //! are gone, and by resetting nodes that were removed or cannot find the managers any more.
@@ -37,7 +37,7 @@ impl Survey {
         self.records.iter().find(|record| record["ID"] == id)
     }
 
-    /// Returns the members of Raft, learners included.
+    /// Returns the Raft members, including learners.
     fn members(&self) -> &[Value] {
         self.statuses[self.leader].as_ref().map_or(&[], |status| list(status, "Managers"))
     }
@@ -180,7 +180,8 @@ impl Cluster<'_> {
         };
         let known = &self.episode.managers;
         let unchanged = known.iter().filter(is_unchanged).count();
-        // A worker needs one manager that it knows. A former manager needs most of them as witnesses.
+        // A worker needs to reach one manager that it knows. A former manager needs a majority of
+        // them to confirm its demotion.
         let is_worker = status["SessionThrough"].is_string();
         let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= known.len() };
         if list(status, "Warnings").iter().any(|one| text(one, "Cure").contains("swarm leave")) {

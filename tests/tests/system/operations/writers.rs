@@ -16,7 +16,8 @@ use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(400);
-/// Older writes are deleted once they have been checked, so that rotations stay fast.
+/// The number of recent writes to keep. Older ones are deleted once they have been checked, so that
+/// key rotations stay fast.
 const KEPT: usize = 60;
 
 /// Acknowledged writes. Each is a config whose value is its name.
@@ -78,7 +79,7 @@ impl Writes {
                 assert_eq!(read(manager, name), name.as_bytes());
             }
         }
-        // The very first write stays, so that one value goes through every rotation.
+        // Keep the very first write, so that one value goes through every key rotation.
         let old = names.get(1..names.len().saturating_sub(KEPT)).unwrap_or_default();
         if !old.is_empty() {
             self.acknowledged.lock().unwrap().drain(1..=old.len());

@@ -1,4 +1,4 @@
-//! Checks that use faulty disks.
+//! Planted-bug checks that use faulty disks.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::{Verdict, assert_check_finds};
 
 /// The duration of a flush on a slow disk. It leaves enough time to cut power mid-flush.
 const FLUSH_MS: u64 = 300;
-/// Several election timeouts, which is enough to elect a leader if that is possible.
+/// How long to watch for an election. This spans several election timeouts.
 const ELECTIONS: Duration = Duration::from_secs(4);
 
 fn create(node: &Node, name: &str) -> bool {
@@ -45,7 +45,7 @@ fn acknowledged_writes_survive_power_loss() {
         let mut daemon = node.start_cluster();
         let mut acknowledged = Vec::new();
         for round in 0..4 {
-            disk.set(|trouble| trouble.flush_ms = FLUSH_MS);
+            disk.set(|faults| faults.flush_ms = FLUSH_MS);
             let name = format!("c{round}");
             if create(&node, &name) {
                 acknowledged.push(name);
@@ -72,7 +72,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
         let daemon = node.start_cluster();
         let mut acknowledged = vec!["before".to_owned()];
         create(&node, "before");
-        disk.set(|trouble| trouble.fails_flushes = 1);
+        disk.set(|faults| faults.fails_flushes = 1);
         acknowledged.extend(create(&node, "during").then(|| "during".to_owned()));
         // Without the bug, the daemon has exited by now.
         disk.power_off();
@@ -86,8 +86,8 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
 /// The leader of three managers dies, and one survivor's disk hangs. That manager cannot persist
 /// its vote, so no candidate may win a majority.
 #[test]
-fn unpersisted_vote_elects_no_leader() {
-    let check = "unpersisted_vote_elects_no_leader";
+fn unpersisted_vote_cannot_elect_a_leader() {
+    let check = "unpersisted_vote_cannot_elect_a_leader";
     assert_check_finds(check, &["vote-answered-before-stored"], |planted| {
         let nodes = planted.nodes::<3>();
         let disks = nodes.each_ref().map(|node| planted.disk(node));
@@ -97,7 +97,7 @@ fn unpersisted_vote_elects_no_leader() {
         }
         let first = leader(&nodes.each_ref());
         let (other, bad) = ((first + 1) % 3, (first + 2) % 3);
-        disks[bad].set(|trouble| trouble.hangs = true);
+        disks[bad].set(|faults| faults.hangs = true);
         daemons[first].take().expect("the daemon is running").kill();
         let left = [&nodes[other], &nodes[bad]];
         let start = Instant::now();
@@ -105,7 +105,7 @@ fn unpersisted_vote_elects_no_leader() {
         while start.elapsed() < planted.look_for(ELECTIONS) && elected.is_none() {
             elected = leader_of(&left);
         }
-        disks[bad].set(|trouble| trouble.hangs = false);
+        disks[bad].set(|faults| faults.hangs = false);
         wait_until("a leader is elected once the disk recovers", || leader_of(&left).is_some());
         match elected {
             None => Ok(()),

@@ -1,4 +1,4 @@
-//! Checks in which the test impersonates a manager.
+//! Planted-bug checks in which the test impersonates a manager.
 
 use std::time::{Duration, Instant};
 

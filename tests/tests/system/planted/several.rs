@@ -1,4 +1,4 @@
-//! Checks that need several managers.
+//! Planted-bug checks that need several managers.
 
 use std::time::Duration;
 
@@ -97,8 +97,8 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     proxies.heal();
     match read {
         Some(1) => Err(format!(
-            "stale read from the partitioned manager (which {} lead)",
-            if is_leader { "did" } else { "did not" }
+            "stale read from the partitioned {}",
+            if is_leader { "leader" } else { "follower" }
         )),
         _ => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! Checks that need only one manager.
+//! Planted-bug checks that need only one manager.
 
 use std::fs;
 
@@ -100,8 +100,8 @@ fn snapshot_preserves_all_objects() {
 }
 
 #[test]
-fn values_open_after_key_rotation_and_restart() {
-    let check = "values_open_after_key_rotation_and_restart";
+fn values_decrypt_after_key_rotation_and_restart() {
+    let check = "values_decrypt_after_key_rotation_and_restart";
     assert_check_finds(check, &["epoch-lost-at-restart"], |planted| {
         let node = planted.node();
         let daemon = node.start_cluster();
@@ -148,11 +148,11 @@ fn damaged_log_prevents_startup() {
     );
 }
 
-/// Uses the state directory from `golden.rs`.
+/// Starts a manager on the golden state directory, which an earlier release wrote.
 #[test]
-fn values_sealed_by_an_older_version_still_open() {
+fn values_encrypted_by_an_older_version_still_decrypt() {
     assert_check_finds(
-        "values_sealed_by_an_older_version_still_open",
+        "values_encrypted_by_an_older_version_still_decrypt",
         &["sealed-without-its-place"],
         |planted| {
             let node = planted.node().with_log_segments_of(64 << 10);

@@ -89,8 +89,9 @@ fn level(node: &Node) -> Option<u64> {
     status(node)?["FeatureLevel"].as_u64()
 }
 
-/// Changes a label, which the newer version treats as its new feature. This is never sent to the
-/// older version, which would mark the entry as supported by all.
+/// Changes a label. The simulated newer version treats this as a feature that needs the next
+/// feature level. The call is never sent to the older version, which would accept it as an ordinary
+/// change.
 fn change_label(node: &Node) -> coffer_tests::Run {
     node.coffer(&["config", "update", "--label-add", "by=hand", "quiet"])
 }
@@ -142,8 +143,8 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
 
 fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     let nodes = places.each_ref().map(|place| place.node);
-    // An older manager leads first, and then the newer one. The new feature is rejected, while
-    // everything else works.
+    // The leader is first an older manager, and then the newer one. In both cases the new feature
+    // is rejected, while everything else works.
     let first = (leader(&nodes) + 1) % 3;
     places[first].restart_as(newer);
     let (known, next) = (Level::known().0, next_level());

@@ -1,6 +1,6 @@
 //! Measures secret rotations and leader elections in alternating rounds, with and without
-//! unauthenticated attackers that use half a core against all managers. `COFFER_SOAK_MINUTES` sets
-//! the duration.
+//! unauthenticated attackers, who use half a CPU core to flood all managers. `COFFER_SOAK_MINUTES`
+//! sets the duration.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -112,13 +112,13 @@ impl RoundStats {
 }
 
 /// Returns which measurement the attack degraded too much, if any.
-fn regression([peace, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
+fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     // On a busy machine, elections are slow even without an attack.
-    let election = ELECTION.max(peace.election() * 2);
+    let election = ELECTION.max(baseline.election() * 2);
     let too_much = [
-        ("rotation throughput", attacked.rotations * 2 < peace.rotations),
+        ("rotation throughput", attacked.rotations * 2 < baseline.rotations),
         ("election time", attacked.election() > election),
-        ("memory", attacked.memory_kib > peace.memory_kib + MORE_KIB),
+        ("memory", attacked.memory_kib > baseline.memory_kib + MORE_KIB),
     ];
     too_much.into_iter().find_map(|(what, is_lost)| is_lost.then_some(what))
 }
@@ -168,7 +168,7 @@ fn rotations_and_elections_continue_under_attack() {
             turn(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &done);
         }
     });
-    let [peace, attacked] = &stats;
-    println!("baseline {peace:?}, under attack {attacked:?}");
+    let [baseline, attacked] = &stats;
+    println!("baseline {baseline:?}, under attack {attacked:?}");
     assert_eq!(regression(&stats), None);
 }

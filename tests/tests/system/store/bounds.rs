@@ -20,11 +20,11 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     let refused = node.coffer_reading(&["secret", "create", "b", "-"], &[b'v'; 60_000]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
-    // A service takes memory, too.
+    // Services also count toward the budget.
     let long = format!("A={}", "v".repeat(60_000));
     let refused = node.coffer(&["service", "create", "-d", "-e", &long, "--", "true"]);
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
-    // So do labels, on any kind of object.
+    // Labels on any kind of object also count toward the budget.
     let label = format!("a={}", "v".repeat(60_000));
     let id = node.coffer(&["node", "ls", "-q"]).word();
     for command in [

@@ -53,8 +53,8 @@ fn every_call_is_audited_once_without_its_value() {
     assert!(calls.iter().all(|call| !call.contains("canary-value")), "{calls:#?}");
     daemon.kill();
 
-    // A change's record is as durable as the change itself. The most recent read records may be
-    // lost.
+    // The audit record of a change is as durable as the change itself. The most recent records of
+    // reads may be lost.
     let daemon = node.start();
     let calls: Vec<_> = audit(&node).iter().map(|record| record.to_string()).collect();
     assert_eq!(

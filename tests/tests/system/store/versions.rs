@@ -124,7 +124,7 @@ fn held_version_can_only_be_destroyed_by_force() {
         node.coffer(&["secret", "destroy", sure, "--version", version, "db"])
     };
     destroy("-y", "1").refused_by_daemon(&format!(
-        "version 1 of secret 'db' is held by 1 task: {} (1). Wait until they have switched, or destroy it with --force (they keep their copy)",
+        "version 1 of secret 'db' is held by 1 task: {} (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ids[0]
     ));
     destroy("-f", "1").assert_ok();
@@ -134,8 +134,8 @@ fn held_version_can_only_be_destroyed_by_force() {
     daemon.stop();
 }
 
-/// Whether the task switches versions (FUSE) or keeps its own (files in memory), its node reports
-/// what it holds.
+/// The node reports which version a task holds, whether the task switches versions (with FUSE) or
+/// keeps its original one (with in-memory files).
 #[test]
 fn superseded_version_is_destroyable_once_reported_unused() {
     let Some(node) = Node::for_test() else { return };
@@ -209,10 +209,10 @@ fn events_are_replayed_from_an_index() {
     node.coffer(&["secret", "rm", "db"]).assert_ok();
     let mut seen = vec![];
     wait_until("all three events are listed", || {
-        let said =
+        let output =
             lines(&node, &["events", "--since", "0", "--no-follow", "--filter", "type=secret"]);
-        seen = said.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
-        assert!(said.iter().all(|line| line.ends_with("(by=root, name=db)")), "{said:?}");
+        seen = output.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
+        assert!(output.iter().all(|line| line.ends_with("(by=root, name=db)")), "{output:?}");
         seen.len() == 3
     });
     assert_eq!(seen, ["create", "update", "remove"]);
@@ -220,7 +220,7 @@ fn events_are_replayed_from_an_index() {
 }
 
 #[test]
-fn events_since_a_time_warn_when_history_is_gone() {
+fn events_command_warns_when_requested_history_was_discarded() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"value");

@@ -26,17 +26,20 @@ pub(super) fn started_secs(container: &InspectedContainer) -> u64 {
 fn process(container: &InspectedContainer) -> Option<OwnedFd> {
     let pid = container.pid()?;
     let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
-    // The PID may have been reused, or may belong to another PID namespace.
+    // Check that the process is in the container's cgroup, because the PID may have been reused or
+    // may belong to another PID namespace.
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     (container_in(&groups)? == container.id).then_some(process)
 }
 
-/// Returns whether a failed volume mount is all that keeps a container from running as its restart
-/// policy requires. `was_refused` is true if this daemon has refused a mount since boot.
+/// Returns whether a container should be running according to its restart policy, but is stopped
+/// only because its volume could not be mounted. `was_refused` is true if this daemon has refused a
+/// mount since boot.
 pub(super) fn is_stranded(container: &InspectedContainer, was_refused: bool) -> bool {
     let ContainerState { status, running, error, .. } = &container.state;
-    // The engine keeps errors across reboots. At each boot it retries containers that have run
-    // before, so a failure to reach this daemon must be recent. A refusal from us may be stale.
+    // The engine keeps a container's last error across reboots. At each boot it retries the
+    // containers that have run before, so an error about not reaching this daemon must be recent.
+    // An error that this daemon returned may be from before the reboot.
     let is_ours = error.contains(super::UNAVAILABLE);
     let was_unreachable = status == "exited"
         && (error.contains(&format!("plugin \"{DRIVER}\""))
@@ -68,8 +71,8 @@ pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<
     }
 }
 
-/// Starts a container that exited after a restart, unless its restart policy implies that it was
-/// stopped manually.
+/// Starts a container that exited after a restart. If its restart policy is `always` or
+/// `unless-stopped`, it must have been stopped manually, so it is left alone.
 pub(super) async fn revive(
     engine: Engine,
     user: VolumeUser,
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn only_containers_that_lost_their_volume_are_stranded() {
+    fn only_containers_with_failed_volume_mounts_are_started_again() {
         let ours = format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
         let absent = "error looking up volume plugin coffer: plugin \"coffer\" not found";
         for (status, policy, error, was_refused, expected) in [

@@ -26,9 +26,10 @@ use super::ledger::Record;
 use super::plugin::{ListenerGuard, accept, listen};
 use super::{Inner, Volumes};
 
-/// One byte over the limit on a unit's total credential size, which is 1 MiB in systemd 247 to 257.
+/// The size of the oversized response that makes systemd fail a unit. It is one byte over the limit
+/// on a unit's total credential size, which is 1 MiB in systemd 247 to 257.
 const REFUSAL_BYTES: usize = (1 << 20) + 1;
-/// The text that fills a refusal, in case a person reads it.
+/// The text that is repeated to fill the oversized response, in case a person reads it.
 const REFUSAL: &[u8] = b"refused: journalctl -u coffer says why\n";
 /// The maximum number of units served concurrently. Further connections wait in the kernel's
 /// backlog.
@@ -91,8 +92,9 @@ impl CredentialRequest {
 /// The connection of a unit that is waiting for its secret.
 ///
 /// The protocol has no way to signal a refusal. Once a connection is accepted, systemd treats EOF
-/// as success: it would start the unit with an empty or truncated secret. It does reject oversized
-/// credentials, however, so one is sent whenever this value is dropped without a response.
+/// as success: it would start the unit with an empty or truncated secret. However, systemd does
+/// reject oversized credentials, so an oversized one is sent whenever this value is dropped without
+/// a response.
 struct PendingConnection {
     stream: net::UnixStream,
     /// The key under which the supervisor holds a copy of the connection, keeping it open if this
@@ -160,7 +162,7 @@ pub fn serve(
         tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
     });
     let supervisor = supervisor.clone();
-    let speak = move |stream: UnixStream| {
+    let handler = move |stream: UnixStream| {
         let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
         let address = stream.peer_addr().ok();
         let asked = address.and_then(|address| parse_address(address.as_abstract_name()?));
@@ -175,7 +177,7 @@ pub fn serve(
             }
         }
     };
-    let accepting = tokio::spawn(accept(socket.ok()?, UNITS_MAX, speak)).abort_handle();
+    let accepting = tokio::spawn(accept(socket.ok()?, UNITS_MAX, handler)).abort_handle();
     Some(ListenerGuard { accepting, path })
 }
 
@@ -195,8 +197,8 @@ async fn respond(
     let (unit, id) = asked.map(|asked| (asked.unit, asked.id)).unzip();
     match found {
         Ok((open, file)) => {
-            // Record the open first. The process exits once it has the response, and its executable
-            // can then no longer be looked up.
+            // Record the open first. The client process exits once it has the response, after which
+            // its executable cannot be looked up.
             let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
             volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..open });
             volumes.save_ledger();
@@ -307,14 +309,14 @@ mod tests {
             mode: 0o400,
             object: coffer_core::id::ObjectId::from_entropy([1; 17]).to_string(),
             version: 1,
-            blend: 0,
+            inputs_hash: 0,
             modified_ns: 0,
             content: Arc::new(content),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unit_waits_for_a_task_and_reads_the_newest() {
+    async fn unit_waits_then_gets_secret_from_newest_task() {
         let folder = coffer_testkit::folder();
         let volumes = volumes_in(folder.path());
         let asked =

@@ -1,4 +1,4 @@
-//! Tracks which versions this node's containers and units hold.
+//! Tracks which secret versions are in use by this node's containers and systemd units.
 //!
 //! The ledger is a file in the run directory, so it survives a daemon restart but not a reboot. It
 //! contains IDs and version numbers, never values.
@@ -15,13 +15,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub(super) struct Ledger {
     /// The versions in each mounted volume.
     pub shown: BTreeMap<String, VolumeVersions>,
-    /// The last load of each credential, by unit and credential name.
+    /// The most recent load of each systemd credential, keyed by unit name and credential name.
     #[serde(with = "pairs")]
     pub loads: BTreeMap<(String, String), Record>,
-    /// The running containers, by ID and volume.
+    /// The running containers, keyed by container ID and volume name.
     #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
-    /// The restart that failed, by volume.
+    /// The failed restart of a container or unit, if any, keyed by volume name.
     pub failures: BTreeMap<String, Record>,
     /// Volumes that have failed to mount since this host booted.
     pub failed_mounts: BTreeSet<String>,
@@ -40,12 +40,13 @@ pub(super) struct VolumeVersions {
 /// A ledger entry for a container or a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The name of the container, the unit's volume, or the consumer that failed.
+    /// For a container, its name. For a unit, the name of its volume. For a failed restart, the
+    /// kind and name of the container or unit.
     pub name: String,
     #[serde(with = "versions")]
     pub held: Vec<HeldVersion>,
-    /// Identifies a particular run of the consumer, and is empty until known. For a failure, this
-    /// holds the reason instead.
+    /// The container's start time or the unit's invocation ID, which identifies one run. It is
+    /// empty until known. For a failed restart, it holds the reason instead.
     pub note: String,
 }
 
@@ -59,8 +60,8 @@ impl VolumeVersions {
 
     /// Returns the versions that a container may have read when it started.
     ///
-    /// The engine records the start time after the process has started, so a start just after a
-    /// change counts as before it.
+    /// The engine records the start time after the process has started, so a container that started
+    /// just after a change is assumed to have the earlier versions.
     pub(super) fn at(&self, started_secs: u64) -> &[HeldVersion] {
         let is_before = started_secs <= self.changed_secs.saturating_add(1);
         if is_before && !self.before.is_empty() { &self.before } else { &self.now }

@@ -61,8 +61,8 @@ pub(super) fn mount_for_engine(
                 // Leave the existing mount alone, because a container may be about to use it.
                 return Ok(());
             }
-            // Any other mount here belongs to a removed volume. Containers have their own mounts,
-            // so they are unaffected.
+            // Unmount anything else at this path, since it belongs to a removed volume. Containers
+            // have their own mounts, so they are unaffected.
             rustix::mount::unmount(&place, UnmountFlags::DETACH).ok();
             attach(folder, &place, tree.as_fd())
         });
@@ -93,8 +93,9 @@ fn attach(folder: &Path, place: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
         rustix::mount::mount("tmpfs", folder, "tmpfs", INERT, OPTIONS)?;
         room(&folder.join(OWN))?;
     }
-    // Otherwise the secrets would propagate to every namespace that receives this host's mounts. A
-    // copy of the mount in another namespace may not be private yet.
+    // Make the mount private, or the secrets would propagate to every namespace that receives this
+    // host's mounts. This is repeated each time, because a copy of the mount in another namespace
+    // may not be private yet.
     rustix::mount::mount_change(folder, MountPropagationFlags::PRIVATE)?;
     room(place)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;

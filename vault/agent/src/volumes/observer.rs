@@ -1,8 +1,8 @@
 //! Uses fanotify to observe opens of files in volumes.
 //!
-//! It only receives notifications, so readers never wait for this daemon. The drawback is that a
-//! short-lived process may exit before it can be inspected. Its container is then identified by the
-//! mount it used.
+//! The observer only receives notifications, so readers never wait for this daemon. The drawback is
+//! that a short-lived process may exit before it can be inspected. Its container is then identified
+//! by the mount it used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};

@@ -24,7 +24,8 @@ use super::{VolumeError, Volumes};
 /// The socket's file name, from which the engine derives the driver name.
 const SOCKET: &str = "coffer.sock";
 const CONNECTIONS_MAX: usize = 64;
-/// Closing idle connections is safe, because the engine reconnects.
+/// How long a connection may wait for its next request. Closing idle connections is safe, because
+/// the engine reconnects.
 const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
@@ -48,8 +49,8 @@ pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Listener
     let path = folder.join(SOCKET);
     let socket = listen(&path)?;
     tracing::info!(socket = %path.display(), "serving secrets volumes to the Docker Engine");
-    let speak = move |stream| speak(stream, Arc::clone(&volumes));
-    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, speak)).abort_handle();
+    let handler = move |stream| serve_connection(stream, Arc::clone(&volumes));
+    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, handler)).abort_handle();
     Ok(ListenerGuard { accepting, path })
 }
 
@@ -68,18 +69,18 @@ pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
 pub(super) async fn accept<Handler>(
     socket: UnixListener,
     connections_max: usize,
-    speak: impl Fn(UnixStream) -> Handler,
+    handler: impl Fn(UnixStream) -> Handler,
 ) where
     Handler: Future<Output = ()> + Send + 'static,
 {
-    let places = Arc::new(Semaphore::new(connections_max));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(connections_max));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         match socket.accept().await {
             Ok((stream, _)) => {
-                let spoken = speak(stream);
+                let connection = handler(stream);
                 tokio::spawn(async move {
-                    spoken.await;
-                    drop(place);
+                    connection.await;
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -90,8 +91,8 @@ pub(super) async fn accept<Handler>(
     }
 }
 
-async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
-    // Volumes are mounted in this process's mount namespace.
+async fn serve_connection(stream: UnixStream, volumes: Arc<Volumes>) {
+    // Get the engine's PID, because volumes are mounted in the engine's mount namespace.
     let Some(engine) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
     let service = service_fn(move |request| {
         let volumes = Arc::clone(&volumes);
@@ -125,7 +126,7 @@ enum VolumeResponse {
     Volume(VolumeEntry),
     Volumes(Vec<VolumeEntry>),
     Mountpoint(PathBuf),
-    /// An empty message means success.
+    /// An error message. An empty message means success.
     Err(String),
 }
 

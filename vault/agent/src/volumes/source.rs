@@ -1,4 +1,4 @@
-//! The files that feed a volume, and the volume's own copy of them.
+//! The task files that a volume is filled from, and the volume's own copy of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -31,7 +31,8 @@ pub(super) struct Volume {
     /// Whether opens are recorded. `None` until this daemon has filled the volume.
     pub is_observed: Option<bool>,
     device: u64,
-    /// For each revision, the audit record of each file by its device and inode. Newest first.
+    /// The recent revisions, newest first. Each maps a file's device and inode numbers to the audit
+    /// record for opening that file.
     revisions: VecDeque<BTreeMap<(u64, u64), OpenDetails>>,
 }
 
@@ -52,7 +53,7 @@ impl Source {
     /// versions.
     pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<HeldVersion>)> {
         let file = self.files.iter().find(|file| file.name.as_str() == name)?;
-        Some((file, if file.blend == 0 { vec![version_of(file)?] } else { self.held() }))
+        Some((file, if file.inputs_hash == 0 { vec![version_of(file)?] } else { self.held() }))
     }
 
     /// Returns the audit record for opening one of the files.

@@ -1,4 +1,5 @@
-//! Asks the engine and systemd which consumers are running, and keeps the ledger up to date.
+//! Asks the Docker Engine and systemd which containers and units are using volumes, and keeps the
+//! ledger up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use super::ledger::{Ledger, Record};
 use super::units::{self, Unit};
 use super::{Inner, Volumes};
 
-/// The last known containers and units.
+/// The last known state of the containers and systemd units that use volumes.
 #[derive(Default)]
 pub(super) struct Survey {
     /// The containers with volumes, running or not, by ID.
     pub containers: BTreeMap<String, VolumeUser>,
-    /// Details of the running containers that opted in to an action on rotation.
+    /// Details of the running containers that opted in to a signal or a restart on rotation.
     pub inspected: BTreeMap<String, InspectedContainer>,
     pub units: BTreeMap<String, Unit>,
     /// The error from the latest query to the engine or to systemd, if it failed.
@@ -26,7 +27,7 @@ pub(super) struct Survey {
     pub systemd_error: Option<String>,
 }
 
-/// A volume's consumer, with the details needed to signal or restart it.
+/// A container or systemd unit that uses a volume, with the details needed to signal or restart it.
 #[derive(Clone)]
 pub(super) struct TrackedConsumer {
     pub volume: String,
@@ -35,7 +36,8 @@ pub(super) struct TrackedConsumer {
     pub consumer: Consumer,
     /// Whether the consumer is running and would get different versions if it started now.
     pub is_outdated: bool,
-    /// Identifies the current run. Empty unless the consumer is up and healthy.
+    /// The container's start time or the unit's invocation ID, which identifies the current run.
+    /// Empty unless the consumer is up and healthy.
     pub healthy_run: String,
 }
 
@@ -80,8 +82,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Builds a container's ledger entry. A container that opted in counts as holding the versions
-    /// it started with until it is notified of new ones.
+    /// Builds a container's ledger entry. If the container opted in to an action on rotation, it is
+    /// assumed to use the versions it started with until it is signaled or restarted.
     fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
         let (name, known) = (user.name.clone(), ledger.containers.get(key));
         let Some(details) = self.inspected.get(&user.id) else {
@@ -142,7 +144,8 @@ impl Survey {
             one.consumer.held.extend(&load.held);
             one.consumer.held.sort_unstable();
             one.consumer.held.dedup();
-            // Without the credential, the unit would not start again.
+            // A unit is outdated only if its credential still exists, because it could not start
+            // again without the credential.
             let next = inner.source(&load.name).and_then(|source| source.credential(credential));
             one.is_outdated |=
                 !one.healthy_run.is_empty() && next.is_some_and(|(_, held)| held != load.held);

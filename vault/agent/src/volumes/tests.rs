@@ -1,4 +1,4 @@
-//! Tests for which tasks feed a volume and how long a mount waits for them.
+//! Tests for which tasks supply a volume's files and how long a mount waits for them.
 
 use super::*;
 
@@ -15,7 +15,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
 }
 
 #[test]
-fn old_tasks_cannot_refill_a_strict_services_volume() {
+fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
     let folder = coffer_testkit::folder();
     let volumes = volumes_in(folder.path());
     volumes.publish("web", source(1, Vec::new()));

@@ -67,7 +67,7 @@ pub(super) async fn revive(name: String) -> Result<(), String> {
     if !state(&name).await.is_ok_and(|unit| unit.has_failed && unit.wants_restart) {
         return Ok(());
     }
-    // The unit may have hit its start rate limit.
+    // Reset the unit's failed state first, because it may have hit its start rate limit.
     systemctl(&["reset-failed"], vec![name.clone()]).await?;
     run_job("start", name).await
 }
@@ -79,7 +79,7 @@ async fn run_job(verb: &str, name: String) -> Result<(), String> {
     while Instant::now() < deadline {
         let now = state(&name).await?;
         match &started {
-            // It was not running, so there was nothing to restart.
+            // The unit was not running, so there was nothing to restart.
             None if !now.has_job
                 && now.is_stopped
                 && ["", &before].contains(&now.invocation.as_str()) =>

@@ -1,5 +1,6 @@
-//! Monitors this node's containers and units. It reports them to the managers, notifies those that
-//! opted in about rotations, and starts those whose volume was not ready in time.
+//! Monitors the containers and systemd units that use this node's volumes. It reports them to the
+//! managers, signals or restarts those that opted in when a secret is rotated, and starts
+//! containers whose volume was not ready in time.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,11 +25,12 @@ use crate::reports::RoleReceiver;
 
 /// Changes within this window are handled as one batch.
 const DEBOUNCE: Duration = Duration::from_millis(100);
-/// The initial delay after a change. It is short because a container starts soon after its volume
-/// is mounted, and it doubles while nothing happens.
+/// The initial polling interval after a change. It is short because a container starts soon after
+/// its volume is mounted. The interval doubles while nothing happens.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Units are polled more often, because this daemon is not notified when one stops.
+/// The maximum polling interval while systemd units use credentials. It is shorter because this
+/// daemon is not notified when a unit stops.
 const PAUSE_MAX_WITH_UNITS: Duration = Duration::from_secs(4);
 /// How long to keep checking stopped containers after a sign that one of them could not mount its
 /// volume.
@@ -40,7 +42,7 @@ type RestartResult = Result<Option<(String, String)>, String>;
 
 struct Watcher {
     volumes: Arc<Volumes>,
-    seats: RoleReceiver,
+    roles: RoleReceiver,
     tasks_unaudited: bool,
     survey: Survey,
     /// For each volume, the consumer that is being restarted, and the versions that it will get.
@@ -54,16 +56,16 @@ struct Watcher {
     sent: Option<(VolumeReport, Instant)>,
 }
 
-/// Runs for as long as this node is in a cluster.
+/// Monitors the volumes' containers and units for as long as this node is in a cluster.
 pub(crate) async fn watch(
     volumes: Option<Arc<Volumes>>,
-    seats: RoleReceiver,
+    roles: RoleReceiver,
     tasks_unaudited: bool,
 ) {
     let Some(volumes) = volumes else { return std::future::pending().await };
     let mut watcher = Watcher {
         volumes,
-        seats,
+        roles,
         tasks_unaudited,
         survey: Survey::default(),
         restarting: BTreeMap::new(),
@@ -100,7 +102,8 @@ impl Watcher {
         let report = self.report(&found);
         let is_busy = report.volumes.iter().any(|one| one.restart != Restart::Idle);
         let Some(turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
-        // The files may have changed while the report was in flight.
+        // Restart only if the report is still accurate, because the files may have changed while it
+        // was in flight.
         if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&found)) {
             for volume in turns {
                 self.restart_next(volume, &found);
@@ -170,11 +173,11 @@ impl Watcher {
             return Some(Vec::new());
         }
         self.sent = None;
-        let seat = self.seats.borrow_and_update().clone()?;
+        let role = self.roles.borrow_and_update().clone()?;
         let answer = tokio::select! {
-            answer = timeout(WORKER_CALL_MAX, seat.report_volumes(&report)) => answer.ok()?,
+            answer = timeout(WORKER_CALL_MAX, role.report_volumes(&report)) => answer.ok()?,
             // Release the reference to a manager that is shutting down.
-            _ = self.seats.changed() => return None,
+            _ = self.roles.changed() => return None,
         };
         let turns =
             answer.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
@@ -196,8 +199,8 @@ impl Watcher {
         });
     }
 
-    /// Starts a consumer with new versions after a failed restart left it stopped. It is already
-    /// down, so there is no need to wait for a turn.
+    /// Starts a container or unit with the new versions after a failed restart left it stopped. It
+    /// is already down, so this node does not need the managers' permission to restart it.
     fn revive(&mut self, volume: String, failure: Record) {
         let Some((kind, name)) = failure.name.split_once(' ') else { return };
         let found = |kind, id: &str| {
@@ -251,8 +254,9 @@ impl Watcher {
         }
     }
 
-    /// Clears failures after the next rotation or rollback, or once the consumer stays up. Returns
-    /// the failures that were superseded by new versions and whose consumers are still stopped.
+    /// Clears a recorded restart failure after the next rotation or rollback, or once the container
+    /// or unit stays up. Returns the failures for which new versions are available and whose
+    /// container or unit is still stopped.
     fn clear_failures(&mut self, found: &[TrackedConsumer]) -> Vec<(String, Record)> {
         let mut stopped = Vec::new();
         let inner = &mut *self.volumes.inner.lock();

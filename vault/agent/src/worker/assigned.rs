@@ -40,7 +40,7 @@ impl WorkerAssignments {
 
     /// Waits for a session, then reports the status of tasks.
     pub async fn report(&self, reports: &[TaskReport]) -> Result<(), String> {
-        let telling = async {
+        let sending = async {
             let mut reporters = self.reporter.subscribe();
             // This cannot fail, because `self` owns the sender.
             let reporter =
@@ -48,7 +48,7 @@ impl WorkerAssignments {
             let mut reporter = reporter.ok_or("the worker has stopped")?;
             reporter.report(reports).await.map_err(|status| status.message().to_owned())
         };
-        timeout(WORKER_CALL_MAX, telling).await.map_err(|_| "timed out".to_owned())?
+        timeout(WORKER_CALL_MAX, sending).await.map_err(|_| "timed out".to_owned())?
     }
 
     /// Returns the current session's reporter, if there is a session.
@@ -63,28 +63,28 @@ impl WorkerAssignments {
 
     /// Applies one part of an assignment update. The update takes effect when its last part
     /// arrives.
-    pub(super) fn apply(&self, sheet: &mut ReceivedAssignments, given: AssignmentUpdate) {
+    pub(super) fn apply(&self, received: &mut ReceivedAssignments, given: AssignmentUpdate) {
         if given.is_complete {
-            *sheet = ReceivedAssignments::default();
+            *received = ReceivedAssignments::default();
         }
         for (task, assignment) in given.tasks {
             match assignment {
                 Some(assignment) => {
-                    let assignment = sheet.share(assignment);
-                    sheet.assignments.insert(task, assignment)
+                    let assignment = received.share(assignment);
+                    received.assignments.insert(task, assignment)
                 }
-                None => sheet.assignments.remove(&task),
+                None => received.assignments.remove(&task),
             };
         }
         for (key, value) in given.values {
             match value {
-                Some(value) => sheet.values.insert(key, value),
-                None => sheet.values.remove(&key),
+                Some(value) => received.values.insert(key, value),
+                None => received.values.remove(&key),
             };
         }
         if !given.has_more {
-            sheet.forget_unused();
-            let (assignments, values) = (sheet.assignments.clone(), sheet.values.clone());
+            received.forget_unused();
+            let (assignments, values) = (received.assignments.clone(), received.values.clone());
             let values = Values::Opened(values);
             self.works.send_replace(Arc::new(Work { assignments, values, is_synced: true }));
         }
@@ -136,10 +136,10 @@ mod tests {
 
     #[test]
     fn tasks_of_a_service_share_one_spec() {
-        let mut sheet = ReceivedAssignments::default();
+        let mut received = ReceivedAssignments::default();
         let [one, other] = [1, 2].map(|slot| {
             let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
-            sheet.share(Assignment {
+            received.share(Assignment {
                 spec: Some(Arc::default()),
                 facts: Some(Arc::new(Facts {
                     service,

@@ -61,7 +61,7 @@ enum SessionOutcome {
 enum SessionError {
     #[error("cannot reach {addr}: {text}")]
     Dial { addr: String, text: String },
-    #[error("timed out")]
+    #[error("the request to the manager timed out")]
     TimedOut,
     #[error("{}", .0.message())]
     Refused(#[from] Status),
@@ -93,7 +93,7 @@ impl WorkerInfo {
     /// Waits until the node's description changes.
     async fn changed(&mut self) {
         if self.engine_silent_since.changed().await.is_err() {
-            // There is no engine.
+            // This node has no Docker Engine, so its description never changes.
             std::future::pending::<()>().await;
         }
     }
@@ -107,61 +107,62 @@ impl SessionError {
     }
 }
 
-/// Maintains a session until the daemon stops it or the node is promoted. `said` is what the worker
-/// reports about itself.
+/// Maintains a session until the daemon stops it or the node is promoted. `info` is the information
+/// that the worker reports about itself.
 pub async fn keep_session(
     worker: &Arc<Worker>,
-    said: &mut WorkerInfo,
-    words: &mut watch::Receiver<WorkerControl>,
+    info: &mut WorkerInfo,
+    control: &mut watch::Receiver<WorkerControl>,
 ) -> LoopExit {
-    let mut tries = RetryState { pause: SESSION_RETRY_FIRST, said: Vec::new() };
-    // Refresh the list first, because a manager may have been removed while this node was offline.
-    let mut asks = true;
+    let mut retry = RetryState { pause: SESSION_RETRY_FIRST, recent_errors: Vec::new() };
+    // Refresh the manager list first, because a manager may have been removed while this node was
+    // offline.
+    let mut needs_refresh = true;
     loop {
-        if std::mem::take(&mut asks) {
+        if std::mem::take(&mut needs_refresh) {
             tokio::select! {
                 asked = worker.refresh_managers() => {
                     if let Err(error) = asked {
-                        tries.warn_once(&error.to_string(), "cannot save the manager list");
+                        retry.warn_once(&error.to_string(), "cannot save the manager list");
                     }
                 }
-                _ = stop_requested(words) => return LoopExit::Stopped,
+                _ = stop_requested(control) => return LoopExit::Stopped,
             }
         }
         for peer in worker.managers() {
             let begun = Instant::now();
-            let held = run_session(worker, said, &peer, words).await;
+            let held = run_session(worker, info, &peer, control).await;
             worker.seen.send_modify(|seen| seen.through = None);
             match held {
                 Ok(SessionOutcome::LoopExit(ended)) => return ended,
-                Ok(SessionOutcome::Renewed) => tries.pause = SESSION_RETRY_FIRST,
+                Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
                 Err(error) => {
-                    asks |= error.is_unknown_key() || tries.pause == SESSION_RETRY_MAX;
-                    tries.failed(&peer, &error, begun.elapsed());
+                    needs_refresh |= error.is_unknown_key() || retry.pause == SESSION_RETRY_MAX;
+                    retry.failed(&peer, &error, begun.elapsed());
                 }
             }
-            if *words.borrow() != WorkerControl::Continue {
+            if *control.borrow() != WorkerControl::Continue {
                 return LoopExit::Stopped;
             }
         }
-        let back = tokio::select! {
-            back = renew_if_rejected(worker) => back,
-            _ = stop_requested(words) => return LoopExit::Stopped,
+        let renewal = tokio::select! {
+            renewal = renew_if_rejected(worker) => renewal,
+            _ = stop_requested(control) => return LoopExit::Stopped,
         };
-        match back {
-            Ok(has_renewed) => asks |= has_renewed,
+        match renewal {
+            Ok(has_renewed) => needs_refresh |= has_renewed,
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);
-                tries.warn_once(&error, "the managers reject this worker's certificate");
+                retry.warn_once(&error, "the managers reject this worker's certificate");
             }
         }
         // Add jitter, so that nodes that lost the leader together do not all reconnect at once.
         let draw = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
         tokio::select! {
-            () = sleep(tries.pause.mul_f64(0.5 + draw / 2.0)) => {}
-            _ = stop_requested(words) => return LoopExit::Stopped,
+            () = sleep(retry.pause.mul_f64(0.5 + draw / 2.0)) => {}
+            _ = stop_requested(control) => return LoopExit::Stopped,
         }
-        tries.pause = (tries.pause * 2).min(SESSION_RETRY_MAX);
+        retry.pause = (retry.pause * 2).min(SESSION_RETRY_MAX);
     }
 }
 
@@ -169,7 +170,7 @@ pub async fn keep_session(
 struct RetryState {
     pause: Duration,
     /// Recent errors, each of which is logged only once.
-    said: Vec<String>,
+    recent_errors: Vec<String>,
 }
 
 impl RetryState {
@@ -183,11 +184,11 @@ impl RetryState {
     }
 
     fn warn_once(&mut self, error: &str, what: &str) {
-        if !self.said.iter().any(|said| said == error) {
+        if !self.recent_errors.iter().any(|recent| recent == error) {
             tracing::warn!(error, "{what}");
-            self.said.push(error.to_owned());
-            let surplus = self.said.len().saturating_sub(RECENT_ERRORS_MAX);
-            self.said.drain(..surplus);
+            self.recent_errors.push(error.to_owned());
+            let surplus = self.recent_errors.len().saturating_sub(RECENT_ERRORS_MAX);
+            self.recent_errors.drain(..surplus);
         }
     }
 }
@@ -205,18 +206,18 @@ async fn renew_if_rejected(worker: &Worker) -> Result<bool, WorkerError> {
 }
 
 /// Waits for the daemon to request a stop or a leave. A closed channel counts as a stop.
-async fn stop_requested(words: &mut watch::Receiver<WorkerControl>) -> WorkerControl {
-    words
-        .wait_for(|word| *word != WorkerControl::Continue)
+async fn stop_requested(control: &mut watch::Receiver<WorkerControl>) -> WorkerControl {
+    control
+        .wait_for(|instruction| *instruction != WorkerControl::Continue)
         .await
-        .map_or(WorkerControl::Stop, |word| *word)
+        .map_or(WorkerControl::Stop, |instruction| *instruction)
 }
 
 async fn run_session(
     worker: &Arc<Worker>,
-    said: &mut WorkerInfo,
+    info: &mut WorkerInfo,
     peer: &Peer,
-    words: &mut watch::Receiver<WorkerControl>,
+    control: &mut watch::Receiver<WorkerControl>,
 ) -> Result<SessionOutcome, SessionError> {
     let mut renewed = worker.renewed.subscribe();
     let client = worker.client().map_err(WorkerError::from)?;
@@ -226,12 +227,12 @@ async fn run_session(
             addr: peer.addr.clone(),
             text: coffer_os::error_chain::chain(&error),
         })?,
-        _ = stop_requested(words) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
+        _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
-    let begun = timeout(WORKER_CALL_MAX, session::begin(channel, &said.now(), &roots)).await;
-    let (mut session, mut tidings, first) = begun.map_err(|_| SessionError::TimedOut)??;
-    tracing::info!(manager = peer.addr, "this worker has a session");
+    let begun = timeout(WORKER_CALL_MAX, session::begin(channel, &info.now(), &roots)).await;
+    let (mut session, mut session_updates, first) = begun.map_err(|_| SessionError::TimedOut)??;
+    tracing::info!(manager = peer.addr, "opened a session with the managers");
     worker.seen.send_modify(|seen| seen.through = Some(peer.clone()));
     if apply_update(worker, first).await? {
         return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
@@ -239,41 +240,42 @@ async fn run_session(
     let mut assignments = timeout(WORKER_CALL_MAX, session.assignments())
         .await
         .map_err(|_| SessionError::TimedOut)??;
-    let mut sheet = ReceivedAssignments::default();
-    let _speaking = ReporterGuard::begin(worker, session.reporter());
+    let mut received = ReceivedAssignments::default();
+    let _reporter_guard = ReporterGuard::begin(worker, session.reporter());
     // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
-    output.spawn(serve_output(Arc::clone(worker), peer.addr.clone(), said.clone()));
+    output.spawn(serve_output(Arc::clone(worker), peer.addr.clone(), info.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
         if trusted != roots {
-            // Root CA rotation waits for this report.
+            // Report the new root certificates, because a root CA rotation waits until the nodes
+            // trust them.
             timeout(WORKER_CALL_MAX, session.report_trusted_roots(&trusted))
                 .await
                 .map_err(|_| SessionError::TimedOut)??;
             roots = trusted;
         }
         tokio::select! {
-            news = tidings.next() => {
-                if apply_update(worker, news?).await? {
+            update = session_updates.next() => {
+                if apply_update(worker, update?).await? {
                     return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
                 }
             }
-            given = assignments.next() => worker.assigned.apply(&mut sheet, given?),
+            given = assignments.next() => worker.assigned.apply(&mut received, given?),
             () = sleep_until(beat_at) => {
-                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&said.now())).await;
+                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&info.now())).await;
                 let period = period.map_err(|_| SessionError::TimedOut)??;
                 beat_at = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
             }
-            () = said.changed() => beat_at = Instant::now(),
+            () = info.changed() => beat_at = Instant::now(),
             changed = renewed.changed() => {
                 if changed.is_ok() {
                     return Ok(SessionOutcome::Renewed);
                 }
             }
-            word = stop_requested(words) => {
-                if word == WorkerControl::Leave {
+            instruction = stop_requested(control) => {
+                if instruction == WorkerControl::Leave {
                     // If this fails, the leader finds out through the missing heartbeats.
                     timeout(WORKER_CALL_MAX, session.leave()).await.ok();
                 }
@@ -283,8 +285,8 @@ async fn run_session(
     }
 }
 
-/// Serves task output and open records on a separate connection, so that a slow reader does not
-/// block the session.
+/// Serves task output and the log of secret opens on a separate connection, so that a slow reader
+/// does not block the session.
 async fn serve_output(
     worker: Arc<Worker>,
     addr: String,
@@ -328,8 +330,8 @@ impl Drop for ReporterGuard<'_> {
 }
 
 /// Applies a session update. Returns whether this node has been promoted to manager.
-async fn apply_update(worker: &Worker, news: SessionUpdate) -> Result<bool, SessionError> {
-    let SessionUpdate { role, availability, managers, roots, is_renewal_wanted } = news;
+async fn apply_update(worker: &Worker, update: SessionUpdate) -> Result<bool, SessionError> {
+    let SessionUpdate { role, availability, managers, roots, is_renewal_wanted } = update;
     worker.announced.send_replace(managers);
     worker.seen.send_modify(|seen| {
         *seen = SessionStatus { availability: Some(availability), ..std::mem::take(seen) };

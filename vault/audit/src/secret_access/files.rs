@@ -1,5 +1,6 @@
-//! The files of the log of opens. Each JSON line has a digest of itself and all earlier lines. The
-//! newest file is `opens.jsonl`, and the previous one is `opens.1.jsonl`.
+//! Writes and verifies the files that store the log of secret opens. Each JSON line has a digest of
+//! itself and all earlier lines. The newest file is `opens.jsonl`, and the previous one is
+//! `opens.1.jsonl`.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -87,7 +88,7 @@ impl Files {
             // Roll the chain back to match the file.
             (self.number, self.chain) = before;
             self.lost += u64::try_from(numbered.len()).unwrap_or(u64::MAX);
-            tracing::error!(%error, lost = self.lost, "accesses to secrets are not being recorded");
+            tracing::error!(%error, lost = self.lost, "cannot write the log of secret opens; records are being lost");
             return Vec::new();
         }
         numbered
@@ -181,7 +182,7 @@ pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(
         let Ok(file) = File::open(&path) else { continue };
         for (at, line) in (1..).zip(BufReader::new(file).split(b'\n')) {
             if !is_wanted() {
-                return Err("reading was cancelled".to_owned());
+                return Err("verification was canceled".to_owned());
             }
             let place = || format!("{} at line {at}", path.display());
             let line = line.map_err(|error| format!("{}: {error}", place()))?;
@@ -193,7 +194,7 @@ pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(
             let fits = |before: &String| line_of(&record, before).1 == chain;
             if !before.as_ref().is_none_or(fits) || (last > 0 && record.number != last + 1) {
                 return Err(format!(
-                    "{}: the record does not follow from the previous one",
+                    "{}: the hash chain is broken; a record was changed, removed or reordered",
                     place()
                 ));
             }

@@ -1,4 +1,5 @@
-//! Paginated reading of the log of opens. It works directly on the files, reading one per page.
+//! Paginated queries on the log of secret opens. There is no index, so each page is read directly
+//! from one log file.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +14,8 @@ use super::files::{FILES_KEPT, path, read};
 use crate::filter::{Matcher, Term};
 use crate::{Filter, OPEN_CALL, Page, Span};
 
-/// How many bytes to read at either end of a file to find a complete line, even next to one that a
-/// crash truncated.
+/// How many bytes to read at the start or end of a file. This is enough to find a complete line,
+/// even if the adjacent line was truncated by a crash.
 const END_BYTES: u64 = 8 << 10;
 
 /// A non-empty log file.

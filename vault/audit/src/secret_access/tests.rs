@@ -112,7 +112,7 @@ fn opens_from_many_processes_use_bounded_memory() {
 // Case 55.
 #[test]
 fn sustained_opens_do_not_evict_other_records() {
-    let (mut waiting, mut lines, mut times, mut told_at) = (OpenBuffer::default(), 0, 0, 0);
+    let (mut waiting, mut lines, mut times, mut written_at) = (OpenBuffer::default(), 0, 0, 0);
     for secs in 0..10_000_u64 {
         let at = Timestamp::from_nanos(secs * 1_000_000_000);
         // The service's tasks are short-lived and keep being replaced.
@@ -122,8 +122,8 @@ fn sustained_opens_do_not_evict_other_records() {
         }
         waiting.is_ending = secs == 9_999;
         let taken = waiting.take(secs);
-        told_at = if taken.is_empty() { told_at } else { secs };
-        assert!(secs < told_at + 20, "counts are written promptly");
+        written_at = if taken.is_empty() { written_at } else { secs };
+        assert!(secs < written_at + 20, "counts are written promptly");
         lines += taken.len();
         times += taken.iter().map(|(_, (_, times))| times).sum::<u64>();
     }
@@ -132,7 +132,7 @@ fn sustained_opens_do_not_evict_other_records() {
 }
 
 #[test]
-fn flood_does_not_delay_another_secrets_first_open() {
+fn first_open_of_secret_is_logged_promptly_despite_flood() {
     let mut waiting = OpenBuffer::default();
     for pid in 1..2_000 {
         waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);

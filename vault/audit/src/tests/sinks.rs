@@ -40,13 +40,16 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
     audit.record_applied(large(Call::SecretsRead, 1..=800));
     audit.flush().unwrap();
     assert!(audit.sinks()[0].behind > 0);
-    let (mut taken, mut has_said) = (0, false);
+    let (mut taken, mut has_reported_gap) = (0, false);
     for line in std::iter::repeat_with(next).take_while(|line| line["Index"] != 800) {
         taken += u64::from(line["Log"] == "reads");
-        has_said |= line["Missed"].is_string();
+        has_reported_gap |= line["Missed"].is_string();
     }
     let facts = audit.sinks().remove(0);
-    assert!(has_said && facts.missed > 0 && taken + 1 + facts.missed == 800, "{taken}, {facts:?}");
+    assert!(
+        has_reported_gap && facts.missed > 0 && taken + 1 + facts.missed == 800,
+        "{taken}, {facts:?}"
+    );
     assert_eq!(facts.trouble, Some(format!("it missed {} records", facts.missed)));
     let details: Vec<_> =
         held(&audit, Log::Changes).into_iter().map(|one| one.attribution.detail).collect();

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 
 use crate::http_error::HttpError;
 
-/// The same size limit as for every other call.
+/// The maximum size of a request body. The gRPC API has the same limit.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
-/// Enough time to send a maximum-size body over a local socket.
+/// The timeout for reading a body. It is long enough for the largest body on a local socket.
 const DEADLINE: Duration = Duration::from_mins(1);
-/// Comfortably more JSON values than the largest valid service has.
+/// The maximum number of JSON values in a body. The largest valid service has far fewer.
 const VALUES_MAX: usize = 100_000;
 
 /// Reads the whole body, up to the size limit.
@@ -26,7 +26,7 @@ pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError>
         HttpError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
     })?;
     let bytes = all.map_err(|_| {
-        let text = format!("the request was cut off, or is larger than {BYTES_MAX} bytes");
+        let text = format!("the request body is incomplete or exceeds {BYTES_MAX} bytes");
         HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
     Ok(bytes.to_bytes())

@@ -21,12 +21,13 @@ use crate::http_error::HttpError;
 /// A type-erased gRPC service.
 pub type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
-/// The same timeout that Docker uses for calls to its managers.
+/// The default timeout for a call. Docker uses the same timeout for calls to its managers.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// The timeout for role changes. A leaving node waits for its tasks and the other managers, and a
 /// joining node waits until it has caught up.
 const LONG_DEADLINE: Duration = Duration::from_mins(1);
-/// This can be generous, because our own handlers already limit their response sizes.
+/// The maximum size of a response. It can be generous, because our own handlers already limit their
+/// response sizes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 macro_rules! clients {

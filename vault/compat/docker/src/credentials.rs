@@ -29,8 +29,9 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpE
     let words = URL_SAFE.decode(padded).map_err(|_| wrong())?;
     let known: Value = serde_json::from_slice(&words).map_err(|_| wrong())?;
     let says = |name: &str| known[name].as_str().is_some_and(|text| !text.is_empty());
-    let is_somebody = ["username", "auth", "identitytoken", "registrytoken"].into_iter().any(says);
-    Ok(Some(words).filter(|_| is_somebody))
+    let has_credentials =
+        ["username", "auth", "identitytoken", "registrytoken"].into_iter().any(says);
+    Ok(Some(words).filter(|_| has_credentials))
 }
 
 /// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated
@@ -102,8 +103,8 @@ fn is_ours(value: &v1::Value, service: &str) -> bool {
     labels.and_then(|labels| labels.get(REGISTRY_AUTH_OF)).is_some_and(|of| of == service)
 }
 
-/// Removes credentials that their service did not end up using. Secrets created by others are left
-/// alone.
+/// Removes a service's registry credentials after its create or update request has failed. Does
+/// nothing if the secret was not created for this service.
 pub(crate) async fn remove_unused(backend: &Backend, service: &str, registry: &Grant) {
     let reference = registry.object.to_string();
     let inspect = v1::InspectValueRequest { reference: reference.clone() };

@@ -24,8 +24,8 @@ use crate::version::Versions;
 /// The timeout for a simple query to the engine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// The timeout for querying the engine's API versions. It is short because clients wait for this
-/// before their first call.
+/// The timeout for querying the engine's API versions. It is short because a client's first call
+/// has to wait for this query.
 const VERSION_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to cache the engine's API versions, which an upgrade can change.
 const VERSION_CACHE_TTL: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ const VERSION_CACHE_TTL: Duration = Duration::from_secs(2);
 /// The local Docker Engine. It can be stopped, restarted or replaced at any time.
 pub struct Engine {
     socket: PathBuf,
-    spoken: Mutex<VersionCache>,
+    version_cache: Mutex<VersionCache>,
 }
 
 /// The cached API versions of the engine.
@@ -45,7 +45,7 @@ struct VersionCache {
 
 impl Engine {
     pub fn at(socket: PathBuf) -> Self {
-        Self { socket, spoken: Mutex::default() }
+        Self { socket, version_cache: Mutex::default() }
     }
 
     /// Sends a GET request to the engine and parses the JSON response.
@@ -85,19 +85,19 @@ impl Engine {
 
     /// Returns the cached range of API versions that both the engine and this server support.
     pub(crate) fn known_versions(&self) -> Versions {
-        self.spoken.lock().versions.unwrap_or(Versions::OWN)
+        self.version_cache.lock().versions.unwrap_or(Versions::OWN)
     }
 
     /// Returns the supported API versions, refreshing the cache if it is stale. Keeps the cached
     /// versions if the engine does not respond.
     pub(crate) async fn versions(&self) -> Versions {
         let is_known = |at: Instant| at.elapsed() < VERSION_CACHE_TTL;
-        if !self.spoken.lock().asked_at.is_some_and(is_known) {
+        if !self.version_cache.lock().asked_at.is_some_and(is_known) {
             let answer = timeout(VERSION_DEADLINE, self.get_json("/version")).await;
             let said = answer.ok().and_then(Result::ok).and_then(|said| Versions::shared(&said));
-            let mut spoken = self.spoken.lock();
-            spoken.versions = said.or(spoken.versions);
-            spoken.asked_at = Some(Instant::now());
+            let mut version_cache = self.version_cache.lock();
+            version_cache.versions = said.or(version_cache.versions);
+            version_cache.asked_at = Some(Instant::now());
         }
         self.known_versions()
     }

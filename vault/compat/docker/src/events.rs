@@ -18,7 +18,7 @@ use crate::query::Query;
 use crate::response::{HttpResult, plain};
 use crate::{Backend, time};
 
-/// The object types that the swarm emits events for. Each is also a filter name.
+/// The object types that the swarm emits events for. Each type is also the name of a filter.
 const KINDS: &[&str] = &["secret", "config", "node", "service"];
 /// The object types that the engine emits events for.
 const KINDS_OF_ENGINE: &[&str] = &["container", "image", "volume", "network", "plugin", "daemon"];
@@ -28,8 +28,8 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 /// A stream of chunks, each made up of complete lines.
 type Lines = BoxStream<'static, Result<Vec<u8>, Box<dyn Error + Send + Sync>>>;
 
-/// Streams events from the swarm, the engine or both, depending on the filters. If both are
-/// requested, only one needs to be available.
+/// Streams events from the swarm, the engine or both, depending on the filters. If both sources are
+/// requested and one is unavailable, streams events from the other.
 pub(crate) async fn follow(
     backend: &Backend,
     query: &Query,
@@ -60,8 +60,8 @@ fn asks_for(wanted: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -
         && other_kinds.iter().all(|kind| wanted.admits(kind, |_| false))
 }
 
-/// Merges two streams, and ends as soon as either does. A client reconnects when its stream ends,
-/// but would not notice losing just one source.
+/// Merges two streams into one that ends as soon as either input ends. A client reconnects when its
+/// stream ends, but would not notice if only one source stopped.
 fn until_one_ends(one: Lines, other: Lines) -> Lines {
     let with_end = |lines: Lines| lines.map(Some).chain(stream::iter([None]));
     Box::pin(with_end(one).merge(with_end(other)).map_while(|lines| lines))

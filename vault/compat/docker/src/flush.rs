@@ -17,7 +17,8 @@ pub(crate) struct Watched<T> {
 #[derive(Clone)]
 pub(crate) struct Flushes(mpsc::UnboundedSender<oneshot::Sender<()>>);
 
-/// Wraps a connection. HTTP/1 handles one request at a time, which bounds the queue of waiters.
+/// Wraps a connection so that callers can wait for its flushes. The queue of waiters stays short,
+/// because HTTP/1 handles one request at a time.
 pub(crate) fn watch<T>(connection: T) -> (Watched<T>, Flushes) {
     let (sender, waiters) = mpsc::unbounded_channel();
     (Watched { connection, waiters }, Flushes(sender))

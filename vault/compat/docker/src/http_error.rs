@@ -48,8 +48,8 @@ impl HttpError {
 
 const DESC: &str = " desc = ";
 
-/// The metadata key that carries this node's cluster state when that state is why a call was
-/// rejected.
+/// The gRPC metadata key that holds this node's state, such as `locked`. It is set when a call was
+/// rejected because of that state.
 const NODE_STATE_KEY: &str = "coffer-standing";
 const NO_CLUSTER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";

@@ -130,7 +130,7 @@ async fn of_swarm(backend: &Backend) -> Value {
     shown["NodeAddr"] = host.into();
     let remote = |one: &v1::ManagerState| json!({ "NodeID": one.node_id, "Addr": one.addr });
     shown["RemoteManagers"] = status.managers.iter().map(remote).collect();
-    // Both calls need a quorum. Without one, still report what this node knows locally.
+    // Both calls need a quorum. If there is none, still report what this node knows locally.
     match (nodes::all(backend).await, swarm::cluster(backend).await) {
         (Ok(known), Ok(cluster)) => {
             let managers = known.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);

@@ -1,9 +1,9 @@
 //! The Docker Engine API, served on top of `coffer.v1` in the HTTP/1 and JSON form that stock
 //! `docker` clients use.
 //!
-//! This crate only translates. Each request becomes ordinary API calls, which go through the usual
-//! authorization and enforce all the rules. Requests that are meant for an engine are forwarded to
-//! the local Docker Engine.
+//! This crate only translates requests. Each one becomes ordinary `coffer.v1` calls, which are
+//! authorized and validated as usual. Requests that are meant for an engine are forwarded to the
+//! local Docker Engine.
 
 mod body;
 mod calls;
@@ -45,13 +45,13 @@ use tokio::sync::Semaphore;
 pub use calls::Calls;
 pub use engine::Engine;
 
-/// A client that has not sent the headers of its next request within this time is disconnected.
-/// Docker clients reconnect.
+/// How long a client may take to send the headers of its next request before it is disconnected.
+/// Docker clients reconnect automatically.
 const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 /// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// Wraps a change so that it runs to completion, even if its future is dropped.
+/// A function that wraps a future so that it runs to completion, even if it is dropped.
 pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The services and quotas used to handle a connection's requests.
@@ -79,7 +79,8 @@ pub async fn serve(
     let (connection, flushes) = flush::watch(connection);
     let service = service_fn(move |request: Request<_>| {
         let (backend, flushes) = (backend.clone(), flushes.clone());
-        // A HEAD response has no body, so it does not deliver the key.
+        // Only a GET request activates a pending unlock key. A HEAD response has no body, so the
+        // client would not receive the key.
         let is_get = request.method() == Method::GET;
         async move {
             let response = route::handle(&backend, request).await;

@@ -22,12 +22,12 @@ use crate::response::{HttpResult, created, done, ok};
 use crate::{Backend, body, services};
 
 const NO_OVERLAY: &str = "this swarm has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
-const NO_ENGINE: &str = "this needs a Docker Engine, and none is available to you on this node. To create a network for services, use 'docker network create -d overlay'";
+const NO_ENGINE: &str = "this request needs a Docker Engine, and none is available to you on this node. To create a network for services, use 'docker network create -d overlay'";
 /// The label that holds the stack's name on each of its objects.
 pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
-/// A prefix added to IDs only when listing a stack's networks. Clients send these IDs back after
-/// the stack is already gone.
+/// A prefix added to network IDs when a stack's networks are listed. When removing a stack, clients
+/// delete these IDs after its services, and therefore its networks, are already gone.
 const STACK_ID_PREFIX: &str = "stack.";
 /// The name suffix of a network's placeholder config.
 const CONFIG_SUFFIX: &str = ".network";
@@ -64,9 +64,10 @@ pub(crate) async fn handle(
             }
             forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
-        // The network disappears along with its stack.
+        // There is nothing to delete, because a stack's network disappears along with its services.
         ("DELETE", [id]) if id.starts_with(STACK_ID_PREFIX) => done(StatusCode::NO_CONTENT),
-        // These networks exist on every node. Clients look up each network that they refer to.
+        // Clients look up every network that a service refers to, so report these predefined
+        // networks, which exist on every node.
         ("GET", [name @ ("host" | "bridge" | "none")])
             if query.text("scope") == "swarm" || backend.engine.is_none() =>
         {
@@ -97,8 +98,8 @@ where
     }
 }
 
-/// Lists the swarm networks. If there is an engine, errors are ignored so that its networks stay
-/// usable while the swarm is unavailable.
+/// Lists the swarm networks. If there is an engine, errors are ignored, so that the engine's own
+/// networks stay usable while the swarm is unavailable.
 async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     match all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),

@@ -65,8 +65,8 @@ fn node_json(node: &v1::Node, trust: &Value) -> Value {
     let host = node.addr.rsplit_once(':').map_or(node.addr.as_str(), |(host, _)| host);
     node_json["Status"]["Addr"] = host.into();
     if node.engine_silent_since != 0 {
-        // Leave the state unchanged, because the node can still run commands. Put the notice in the
-        // version, which `docker node ls` prints.
+        // Leave the node's state unchanged, because it can still run command tasks. Append the
+        // notice to the engine version instead, which `docker node ls` prints.
         let version = format!("{} (Docker not responding)", node.engine_version);
         node_json["Description"]["Engine"]["EngineVersion"] = version.into();
     }

@@ -86,8 +86,8 @@ impl Query {
         }
     }
 
-    /// Returns the filters for a list that this crate filters itself, rejecting names that are not
-    /// in `known`.
+    /// Parses the filters for an endpoint whose results are filtered in this crate. Rejects filter
+    /// names that are not in `known`.
     pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, HttpError> {
         let wanted = Pairs::of(self.filters()?, known);
         wanted.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))

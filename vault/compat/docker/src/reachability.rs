@@ -1,5 +1,6 @@
 //! Detects running tasks that cannot reach another service on their network, because networks do
-//! not span nodes. The warning goes in the error column, the only free text in `docker service ps`.
+//! not span nodes. The warning is reported as the task's error, because that is the only free-text
+//! column in `docker service ps`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn task_is_warned_about_services_only_on_other_nodes() {
+    fn task_warns_when_peer_service_runs_only_elsewhere() {
         let services = [("web", "shop"), ("db", "shop"), ("blog", "other")];
         let services =
             services.map(|(id, network)| (id.to_owned(), vec![network.to_owned()])).into();

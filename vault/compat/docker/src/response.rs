@@ -80,7 +80,8 @@ pub(crate) async fn with_list_quota<T>(
     Ok((work.await?, room))
 }
 
-/// A body that is sent in chunks. The next chunk is polled once the previous one is almost sent.
+/// A response body that is sent in chunks. The server only asks for the next chunk when the
+/// previous one has almost been sent.
 struct ChunkedBody {
     body: Body,
     rest: Bytes,
@@ -132,7 +133,7 @@ pub(crate) fn plain(status: StatusCode, kind: &'static str, body: Body) -> Respo
     response
 }
 
-/// Builds a JSON response with a trailing newline, as Go does.
+/// Builds a JSON response. It ends with a newline, like the output of Go's JSON encoder.
 pub(crate) fn json_of(status: StatusCode, value: &Value) -> Response<Body> {
     let mut text = value.to_string();
     text.push('\n');

@@ -11,8 +11,9 @@ use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::swarm_settings::refuse;
 
-/// How long a rotation waits for the previous one to finish. This is longer than a rotation waits
-/// for an unresponsive node, but shorter than the one-minute timeout of Docker's Python library.
+/// How long a new rotation waits for the previous one to finish. This is longer than the time that
+/// a rotation allows an unresponsive node, but shorter than the one-minute timeout of Docker's
+/// Python library.
 const PREVIOUS_ROTATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) enum RootChange {
@@ -36,8 +37,8 @@ impl RootChange {
             let is_other = external != root.external;
             return Ok(is_other.then_some(Self::SignBy(v1::SignByRequest { external })));
         }
-        // Clients echo the old root CA's external CAs. Those do not apply to a new root CA whose
-        // key the cluster holds.
+        // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
+        // the new root CA's key, because they do not apply to that CA.
         let is_of_old_root = external == root.external && (!is_brought || !key.is_empty());
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
@@ -58,9 +59,9 @@ impl RootChange {
     }
 }
 
-/// Starts a rotation after any running one has finished. Docker would abandon the running rotation
-/// instead. We cannot, because nodes may already have certificates from its root CA and can trust
-/// at most two.
+/// Starts a rotation, first waiting for any rotation in progress to finish. Docker would abandon
+/// the earlier rotation instead. We cannot do that, because nodes may already have certificates
+/// from its new root CA, and they can trust at most two root CAs.
 async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), HttpError> {
     let mut roots = calls::roots(&backend.calls);
     let running = coffer_core::cluster::root::RootRefusal::Running.to_string();

@@ -102,12 +102,13 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let (head, body) = request.into_parts();
     let body =
         if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
-    let words = credentials::from_headers(&head.headers)?;
+    let registry_auth = credentials::from_headers(&head.headers)?;
     let (owned, (sender, handle)) = (backend.clone(), oneshot::channel());
     (backend.protect)(Box::pin(async move {
         let _reserved = reserved;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let changed = route_write(&owned, (method.as_str(), &names), &query, &body, words, version);
+        let changed =
+            route_write(&owned, (method.as_str(), &names), &query, &body, registry_auth, version);
         // The client may have disconnected.
         sender.send(changed.await).ok();
     }))
@@ -148,7 +149,7 @@ async fn route_write(
     asked: (&str, &[&str]),
     query: &Query,
     body: &Value,
-    words: Option<Vec<u8>>,
+    registry_auth: Option<Vec<u8>>,
     version: u32,
 ) -> HttpResult {
     match asked {
@@ -159,9 +160,9 @@ async fn route_write(
         ("POST", ["swarm", "unlock"]) => swarm::unlock(backend, body).await,
         ("POST", ["nodes", node, "update"]) => nodes::update(backend, node, query, body).await,
         ("DELETE", ["nodes", node]) => nodes::remove(backend, node, query).await,
-        ("POST", ["services", "create"]) => services::create(backend, body, words).await,
+        ("POST", ["services", "create"]) => services::create(backend, body, registry_auth).await,
         ("POST", ["services", service, "update"]) => {
-            Box::pin(services::update(backend, service, query, (body, words))).await
+            Box::pin(services::update(backend, service, query, (body, registry_auth))).await
         }
         ("DELETE", ["services", service]) => services::remove(backend, service).await,
         (method, [kind @ ("secrets" | "configs"), rest @ ..]) => {

@@ -46,7 +46,8 @@ async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesRespon
     rpc(calls::services(&backend.calls).list_services(request)).await
 }
 
-/// Converts a service message. The manager is in the same process, so the versions always match.
+/// Decodes a service message. The manager runs in this process, so the message never comes from a
+/// different version of Coffer.
 fn known(service: v1::Service) -> Result<Service, HttpError> {
     service.try_into().map_err(|error: MessageError| HttpError::bad(error.to_string()))
 }
@@ -83,12 +84,16 @@ fn warnings_json(warnings: Vec<String>) -> Value {
     if warnings.is_empty() { Value::Null } else { warnings.into() }
 }
 
-/// Creates a service. `words` holds the registry credentials for its image.
-pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8>>) -> HttpResult {
+/// Creates a service. `registry_auth` holds the registry credentials for its image.
+pub(crate) async fn create(
+    backend: &Backend,
+    body: &Value,
+    registry_auth: Option<Vec<u8>>,
+) -> HttpResult {
     let mut named = body.clone();
     let has_name = !JsonObject::of(body)?.text("Name")?.is_empty();
     if !has_name {
-        if words.is_some() {
+        if registry_auth.is_some() {
             let why = "a service with registry credentials needs a name";
             return Err(HttpError::bad(why));
         }
@@ -97,14 +102,14 @@ pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8
     let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(&named)?, None)?;
     let name = spec.name.clone();
     let mut registry = None;
-    if let Some(words) = words {
+    if let Some(registry_auth) = registry_auth {
         // If the service already exists, this request will fail, so it must not replace that
         // service's credentials.
         let known = find(backend, name.as_str()).await.ok();
         let is_there =
             |known: Service| known.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
         if !known.is_some_and(is_there) {
-            registry = Some(credentials::store(backend, name.as_str(), words).await?);
+            registry = Some(credentials::store(backend, name.as_str(), registry_auth).await?);
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
     }
@@ -122,7 +127,7 @@ pub(crate) async fn update(
     backend: &Backend,
     reference: &str,
     query: &Query,
-    (body, words): (&Value, Option<Vec<u8>>),
+    (body, registry_auth): (&Value, Option<Vec<u8>>),
 ) -> HttpResult {
     let expected = query.version("service")?;
     let rolls_back = match query.text("rollback") {
@@ -144,11 +149,11 @@ pub(crate) async fn update(
     let name = spec.name.clone();
     let mut new = None;
     // An update that is going to be rejected must not change the credentials.
-    if let Some(words) = words
+    if let Some(registry_auth) = registry_auth
         && name == before.name
         && expected == version_index
     {
-        let registry = credentials::store(backend, name.as_str(), words).await?;
+        let registry = credentials::store(backend, name.as_str(), registry_auth).await?;
         new = Some(registry.clone()).filter(|_| before.task.registry().is_none());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }

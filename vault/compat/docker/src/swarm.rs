@@ -129,7 +129,7 @@ pub(crate) struct PendingKey(u32);
 
 impl PendingKey {
     /// Activates the key once the whole response has been sent. Docker's client cannot confirm that
-    /// it has shown the key, so this is the best evidence available.
+    /// it has shown the key to the user, so a sent response is the best evidence available.
     pub(crate) async fn activate_after(self, sent: oneshot::Receiver<()>, backend: Backend) {
         if sent.await.is_err() {
             return;
@@ -175,8 +175,8 @@ async fn inspect_swarm(backend: &Backend) -> Result<v1::InspectSwarmResponse, Ht
     rpc(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
 }
 
-/// Returns whether autolock is on. A pending key counts, because clients expect to read the setting
-/// back before they fetch the key.
+/// Returns whether autolock is on. It counts as on while the unlock key is still pending, because
+/// clients read the setting back before they fetch the key.
 async fn has_autolock(backend: &Backend) -> bool {
     status(backend).await.is_some_and(|status| status.autolock || status.unlock_key_pending)
 }
@@ -240,13 +240,14 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     let root = RootChange::of(given.object("CAConfig")?, &settings, &now)?;
     let force_rotate = settings.force_rotate.take();
     if matches!(root, Some(RootChange::Rotate(_))) {
-        // The rotation request sets the expiry.
+        // The rotation request already carries the new certificate lifetime.
         settings.cert_expiry_secs = None;
     }
     let mut changes = changes(given, has_autolock(backend).await, query)?;
     changes.extend((settings != v1::SwarmSettings::default()).then_some(Change::Set(settings)));
-    // Dry-run all changes but the first, so that a rejection cannot leave the update half applied.
-    // If the first is rejected, nothing has changed yet.
+    // Dry-run every change except the first, so that a rejection cannot leave the update half
+    // applied. The first change needs no dry run, because nothing has been applied yet if it is
+    // rejected.
     for change in changes.iter().skip(usize::from(root.is_none())) {
         change.apply(backend, true).await?;
     }
@@ -254,8 +255,9 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         root.apply(backend).await?;
     }
     if force_rotate.is_some() {
-        // The rotation has begun, so a failure here must not fail the call. A lost count does no
-        // harm: a client adds one to the stored count, and that starts a rotation either way.
+        // Store the new `ForceRotate` counter. The rotation has already begun, so a failure here
+        // must not fail the call. Losing the value is harmless, because a client requests the next
+        // rotation by incrementing whatever value is stored.
         let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
         Change::Set(counted).apply(backend, false).await.ok();
     }
@@ -329,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn update_yields_all_changes_or_is_rejected() {
+    fn update_lists_requested_changes_and_rejects_contradictions() {
         let spec = |body: Value| json!({ "EncryptionConfig": body });
         let (on, off) = (json!({ "AutoLockManagers": true }), json!({ "AutoLockManagers": false }));
         let key = "rotateManagerUnlockKey=true";

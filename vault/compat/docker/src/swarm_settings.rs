@@ -13,8 +13,8 @@ pub(crate) const ADDRESS_POOL: &str = "10.0.0.0/8";
 pub(crate) const SUBNET_SIZE: u64 = 24;
 pub(crate) const DATA_PATH_PORT: u64 = 4_789;
 
-const TUNED: &str = "managers set this automatically; leave it out";
-const NO_OVERLAY: &str = "it has no overlay networks; leave it out";
+const SET_AUTOMATICALLY: &str = "managers set this automatically, so omit this option";
+const NO_OVERLAY: &str = "there are no overlay networks, so omit this option";
 
 /// The settings that cannot be changed: section, field, Docker's default, and the CLI flag if there
 /// is one.
@@ -121,7 +121,7 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     }
     for &(part, field, default, flag) in FIXED {
         if !is_default(spec.object(part)?, field, default) {
-            return Err(refuse(flag, &format!("{part}.{field}"), TUNED));
+            return Err(refuse(flag, &format!("{part}.{field}"), SET_AUTOMATICALLY));
         }
     }
     let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();

@@ -38,8 +38,8 @@ const STATES: &[&str] = &[
     "orphaned",
 ];
 
-/// How many bytes of task templates a list request caches. The rest are fetched again when their
-/// tasks are sent.
+/// The maximum total size of the task templates that a list request caches. Any other template is
+/// fetched again when its tasks are sent.
 const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
 /// Returns all tasks, including unschedulable ones, and a summary of each service. `wanted`
@@ -204,7 +204,8 @@ impl TaskFormatter {
             "ServiceID": task.service_id,
         });
         let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
-        // Swarm numbers a job's slots from 0, and its client waits for each of them.
+        // Swarm numbers a job's slots from 0 rather than 1, and Docker's client waits for each of
+        // those slots.
         let slot = task.slot.saturating_sub(job.is_some().into());
         if slot != 0 {
             shown["Slot"] = slot.into();
@@ -224,9 +225,10 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     query.require_one_of("desired-state", STATES)?;
     let (mut tasks, services) = all(backend, &wanted).await?;
     let v1::ListNodesResponse { self_id: own, nodes, .. } = nodes::all(backend).await?;
-    // Labels are deleted with their service, so a removed stack's tasks cannot be identified. A
-    // client that is waiting for such a stack to stop gets all stopping tasks that have no service.
-    // Waiting for too many is safer than starting a second database.
+    // Labels are deleted with their service, so the tasks of a removed stack cannot be identified.
+    // A client that is waiting for such a stack to stop is therefore sent every stopping task that
+    // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
+    // of a database.
     let is_stack_gone =
         query.text("filters").contains(STACK) && !services.values().any(|one| one.has_labels);
     let has_labels = |task: &v1::Task| {

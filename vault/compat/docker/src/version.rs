@@ -16,8 +16,8 @@ impl Versions {
     /// The versions that this server supports. Newer clients fall back to the newest of them.
     pub(crate) const OWN: Self = Self { oldest: 24, newest: 51 };
 
-    /// Returns the versions that the engine also supports, given its `/version` response. Returns
-    /// `None` if that has no usable version.
+    /// Returns the versions that both this server and the engine support, given the engine's
+    /// `/version` response. Returns `None` if the response has no valid version.
     pub(crate) fn shared(engine: &Value) -> Option<Self> {
         let number = |name: &str| engine[name].as_str()?.strip_prefix("1.")?.parse::<u32>().ok();
         let Self { oldest, newest } = Self::OWN;
@@ -57,7 +57,8 @@ mod tests {
             ("1.41", Some("1.12"), Some((24, 41))),
             ("1.52", Some("1.44"), Some((44, 51))),
             ("1.41", None, Some((24, 41))),
-            // With no overlap, each side rejects unsupported versions on its own.
+            // If the ranges do not overlap, use our nearest version and let the engine reject the
+            // requests that it does not support.
             ("1.18", Some("1.12"), Some((24, 24))),
             ("1.70", Some("1.60"), Some((51, 51))),
             ("2.0", None, None),

@@ -37,8 +37,8 @@ impl Policy {
         self.requests.insert(request.id, request);
     }
 
-    /// Returns the last hour's requests that a caller may see, ordered by ID. These are the
-    /// caller's own, and those for names whose access policy it may view.
+    /// Returns the last hour's requests that a caller may see, ordered by ID. A caller can see its
+    /// own requests, and requests for names whose bindings it is allowed to view.
     pub fn requests_for<'a>(
         &'a self,
         rights: &'a Rights,
@@ -94,8 +94,8 @@ impl Policy {
         }
     }
 
-    /// Rejects a change that this particular caller must not make, regardless of its rights. This
-    /// also applies to root.
+    /// Rejects a request change based on who the caller is rather than on the caller's rights, such
+    /// as an approval of the caller's own request. These checks also apply to root.
     pub(crate) fn require_author(
         &self,
         step: &RequestChange,
@@ -167,12 +167,12 @@ impl Policy {
         }
         if reason.as_str().trim().is_empty() || reason.as_str().len() > REASON_BYTES_MAX {
             return invalid(format!(
-                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters count at their escaped length"
+                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters are escaped and count as several"
             ));
         }
         if self.outlasts(&wanted.binding(now)) {
             return invalid(format!(
-                "{subject} is already {role} over '{names}' for at least that long"
+                "{subject} already has the {role} role over '{names}' for at least that long"
             ));
         }
         let ended = self.requests().filter(|one| one.until <= now).map(|one| one.id);
@@ -212,7 +212,7 @@ impl Policy {
             }
             if self.could_grant(requester, &request.wanted, now) {
                 return invalid(format!(
-                    "cannot approve this request: {} can grant this without an approval, and could log in as the approver",
+                    "cannot approve this request: {} can already grant this role without approval, and could log in as the approver",
                     requester.name
                 ));
             }

@@ -1,7 +1,7 @@
 //! Applies the changes from a policy file as a single Raft entry. Each change requires the same
 //! rights as it would on its own, and all are checked against the rights the caller had before the
-//! batch. A caller therefore cannot be locked out halfway through, or use an earlier change to
-//! escalate.
+//! batch. A caller therefore cannot be locked out halfway through, or use an earlier change in the
+//! batch to gain more rights.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ impl Policy {
         let (mut policy, mut needs) = (self.clone(), Vec::new());
         for step in &batch.steps {
             needs.extend(policy.needs_in_batch(step, now));
-            // This error will cause the whole batch to be rejected.
+            // Stop at the first error, because it will cause the whole batch to be rejected.
             if policy.apply_in_batch(step, now).is_err() {
                 break;
             }

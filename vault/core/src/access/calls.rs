@@ -35,12 +35,13 @@ pub enum Caller {
 /// The rule that determines which callers may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallRule {
-    /// Only root. The string explains why.
+    /// Only root. The string gives the reason, for use in the error message.
     Root(&'static str),
-    /// Root, and anyone with write access to the cluster. The string explains why.
+    /// Root, and anyone with write access to the cluster. The string gives the reason, for use in
+    /// the error message.
     Admin(&'static str),
-    /// Any operator, regardless of bindings. These calls affect only this machine, at times when it
-    /// cannot read the bindings.
+    /// Any operator, regardless of bindings. These calls affect only the local machine, and are
+    /// made when the daemon cannot read the bindings.
     Socket,
     /// Anyone who has this right on at least one name.
     Right(Verb, Kind),
@@ -51,12 +52,12 @@ pub enum CallRule {
     Managers,
     /// Any node in the cluster.
     Nodes,
-    /// Any node, even if its record has not been replicated here yet. The handler itself checks for
-    /// a known key.
+    /// Any node with a certificate for this cluster, even if its record has not been replicated to
+    /// this manager yet. The handler itself checks that the node's key is known.
     Certified,
     /// Anyone who can reach the node port. The handler either requires a token or reveals nothing
     /// secret.
-    Anybody,
+    AnyPeer,
 }
 
 const ALL_SECRETS: CallRule = CallRule::Root("it exposes or replaces every secret in the cluster");
@@ -209,7 +210,7 @@ calls! {
     ManagersAdmit = 210, "/coffer.v1.Managers/Admit", CallRule::Certified;
     ManagersKeyring = 211, "/coffer.v1.Managers/Keyring", CallRule::Managers;
     ManagersRenew = 216, "/coffer.v1.Managers/Renew", CallRule::Managers;
-    PeersProbe = 217, "/coffer.v1.Peers/Probe", CallRule::Anybody;
+    PeersProbe = 217, "/coffer.v1.Peers/Probe", CallRule::AnyPeer;
     ManagersHello = 213, "/coffer.v1.Managers/Hello", CallRule::Managers;
     ManagersList = 215, "/coffer.v1.Managers/List", CallRule::Certified;
     ManagersLogs = 214, "/coffer.v1.Managers/Logs", CallRule::Managers;
@@ -218,9 +219,9 @@ calls! {
     ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", CallRule::Managers;
     ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", CallRule::Managers;
     AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", CallRule::Nodes;
-    CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", CallRule::Anybody;
-    CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", CallRule::Anybody;
-    CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", CallRule::Anybody;
+    CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", CallRule::AnyPeer;
+    CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", CallRule::AnyPeer;
+    CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", CallRule::AnyPeer;
     DispatcherSession = 230, "/docker.swarmkit.v1.Dispatcher/Session", CallRule::Nodes;
     DispatcherHeartbeat = 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", CallRule::Nodes;
     DispatcherTaskStatus = 232, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", CallRule::Nodes;
@@ -272,7 +273,7 @@ pub fn may(caller: Caller, call: Call) -> bool {
         CallRule::Certified => {
             matches!(caller, Caller::Manager | Caller::Worker | Caller::Certified)
         }
-        CallRule::Anybody => !(is_operator || caller == Caller::Remote),
+        CallRule::AnyPeer => !(is_operator || caller == Caller::Remote),
     }
 }
 
@@ -304,7 +305,7 @@ mod tests {
                 CallRule::Managers => &[Manager],
                 CallRule::Nodes => &[Manager, Worker],
                 CallRule::Certified => &[Manager, Worker, Certified],
-                CallRule::Anybody => &[Manager, Worker, Certified, Stranger],
+                CallRule::AnyPeer => &[Manager, Worker, Certified, Stranger],
             };
             for caller in [Root, Owner, Operator, Remote, Manager, Worker, Certified, Stranger] {
                 assert_eq!(may(caller, *call), expected.contains(&caller), "{caller:?} {call:?}");

@@ -1,5 +1,5 @@
-//! Queries for who has a right and who could grant it. They use the same bindings as access
-//! decisions do.
+//! Queries that find out who has a right and who could grant it. They use the same bindings as
+//! access decisions do.
 
 use super::identity::Binding;
 use super::names::SubjectName;

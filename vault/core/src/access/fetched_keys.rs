@@ -13,14 +13,15 @@ const FRESH_SECS_MIN: u64 = 300;
 const FRESH_SECS_MAX: u64 = 86_400;
 /// How much longer cached keys stay valid while the issuer is unreachable.
 const GRACE_SECS: u64 = 86_400;
-/// The minimum interval between fetches. It is needed because anyone can send a token that names an
-/// unknown key.
+/// The minimum interval between fetches. It is needed because anyone can trigger a fetch by sending
+/// a token that names an unknown key.
 const FETCH_INTERVAL_SECS: u64 = 60;
 /// The shorter interval that applies when there are no usable keys, since no one can log in until
 /// there are.
 const FETCH_INTERVAL_SECS_WITHOUT_KEYS: u64 = 5;
 
-/// Loopback, link-local (where clouds serve instance metadata) and other non-host addresses.
+/// Networks that keys are never fetched from: loopback, link-local (where clouds serve instance
+/// metadata), multicast and reserved addresses.
 const FORBIDDEN: [&str; 7] =
     ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/96", "fe80::/10", "ff00::/8"];
 /// Private networks. All non-global IPv6 addresses also count as private.

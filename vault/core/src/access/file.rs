@@ -18,7 +18,8 @@ use crate::id::ObjectId;
 use crate::limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
 use crate::time::Timestamp;
 
-/// A statement about a policy. Each variant depends only on the variants before it.
+/// A statement about a policy. The order of the variants matters: a fact can refer only to facts of
+/// earlier variants, so sorted facts can be applied in order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fact {
     Identity(SubjectName),
@@ -219,17 +220,17 @@ impl PolicyFile {
                 "a file with a scope can contain only grants: put identities, groups and logins in a file without a scope".to_owned(),
             ),
             Fact::Identity(name) | Fact::Group(name) if name.has_members_elsewhere() => {
-                Some(format!("{name} is a built-in group or an OIDC provider's group: it can only have grants"))
+                Some(format!("{name} is a built-in group or an OIDC provider's group, so the file can only grant roles to it"))
             }
             Fact::Identity(name) if self.facts.contains_key(&Fact::Group(name.clone())) => {
-                Some(format!("{name} is a group, so it cannot be an identity, be a member or log in"))
+                Some(format!("{name} is a group, so it cannot also be an identity, join a group or have a login"))
             }
             Fact::Identity(_) | Fact::Group(_) | Fact::Member { .. } | Fact::Login(..) => None,
         }
     }
 
-    /// Returns an error message for an undeclared subject. Without this check, a typo would grant
-    /// nothing and pass every `cannot` test.
+    /// Returns an error message if a subject is not declared in the file. Without this check, a
+    /// misspelled name would have no rights and would pass every `cannot` test.
     fn unknown(&self, name: &SubjectName) -> Option<String> {
         let has = |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
@@ -244,7 +245,8 @@ impl PolicyFile {
         self.scope.is_empty() || self.scope.iter().any(|scope| scope.covers(names.as_str()))
     }
 
-    /// Returns the first line that states a fact. A test file must not have any.
+    /// Returns the number of the first line that states a fact. A test file must not contain any
+    /// facts.
     pub fn first_fact_line(&self) -> Option<usize> {
         self.facts.values().map(|said| said.line).min()
     }
@@ -308,7 +310,7 @@ impl Claim {
         let narrower =
             rights.bindings().map(|one| &one.names).filter(|own| names.covers(own.as_str()));
         [names].into_iter().chain(narrower).map(need).find_map(|need| {
-            Some(format!("{subject} can {need}, because of: grant {}", rights.binding_for(&need)?))
+            Some(format!("{subject} can {need}: allowed by 'grant {}'", rights.binding_for(&need)?))
         })
     }
 }

@@ -49,10 +49,10 @@ impl fmt::Display for Binding {
     }
 }
 
-/// A person or a program.
+/// The identity of a person or a program that can log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The ID is never reused, although the name may be.
+    /// A unique ID. Unlike the name, it is never reused.
     pub id: ObjectId,
     pub name: SubjectName,
     pub groups: BTreeSet<SubjectName>,
@@ -97,7 +97,7 @@ impl Identity {
     }
 }
 
-/// A way to prove an identity.
+/// A method of logging in as an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Login {
     SshKey(Fingerprint),
@@ -124,11 +124,11 @@ impl fmt::Display for Login {
     }
 }
 
-/// A key that authenticates as an identity for a limited time.
+/// A login session: a key that authenticates its holder as an identity for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub key: KeyDigest,
-    pub by: Voucher,
+    pub by: SessionOrigin,
     pub until: Timestamp,
     /// The groups that the OIDC provider reported at login.
     pub groups: Vec<SubjectName>,
@@ -136,7 +136,7 @@ pub struct Session {
 
 /// The credential that a session was created with. Removing it revokes the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Voucher {
+pub enum SessionOrigin {
     SshKey(Fingerprint),
     Jwt(JwtLogin),
     Token(TokenDigest),
@@ -144,12 +144,12 @@ pub enum Voucher {
 
 impl Session {
     /// Creates a session with no provider groups.
-    pub fn new(key: KeyDigest, by: Voucher, until: Timestamp) -> Self {
+    pub fn new(key: KeyDigest, by: SessionOrigin, until: Timestamp) -> Self {
         Self { key, by, until, groups: Vec::new() }
     }
 }
 
-impl Voucher {
+impl SessionOrigin {
     pub(super) fn is(&self, login: &Login) -> bool {
         match self {
             Self::SshKey(key) => *login == Login::SshKey(*key),
@@ -169,9 +169,9 @@ impl fmt::Display for Session {
         let [a, b, c, d, ..] = *self.key.bytes();
         write!(out, "session {:08x} by ", u32::from_be_bytes([a, b, c, d]))?;
         match &self.by {
-            Voucher::SshKey(key) => write!(out, "SSH key {key}"),
-            Voucher::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
-            Voucher::Token(digest) => write!(out, "token {digest}"),
+            SessionOrigin::SshKey(key) => write!(out, "SSH key {key}"),
+            SessionOrigin::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
+            SessionOrigin::Token(digest) => write!(out, "token {digest}"),
         }
     }
 }

@@ -119,8 +119,8 @@ impl JwtLogin {
             .all(|(name, value)| claims.text(name).is_some_and(|said| said == **value))
     }
 
-    /// Returns a range-scan lower bound for each of a token's ID claims. All logins with that ID
-    /// claim sort directly after the bound.
+    /// Returns a lower bound for each of a token's ID claims, for use in range scans of the sorted
+    /// logins. All logins with that ID claim sort directly after the bound.
     pub(super) fn lower_bounds(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
         let least = |name: &str| {
             let claim = (name.to_owned(), claims.text(name)?.into_owned());
@@ -167,7 +167,7 @@ impl JwtLogin {
                     has("environment")
                         || value("event_name")
                             .is_none_or(|event| !event.starts_with("pull_request")),
-                    "anyone who opens a pull request can start such a job: use an environment with required reviewers, or event_name=push",
+                    "anyone who opens a pull request could log in with these claims: use an environment with required reviewers, or event_name=push",
                 ),
             ],
             IssuerKind::GitLab => vec![

@@ -1,5 +1,5 @@
-//! Name patterns for bindings, and the names of subjects. Both are case-folded once, in this
-//! module.
+//! Name patterns for bindings, and the names of identities and groups. Both are converted to
+//! lowercase when they are parsed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -67,7 +67,8 @@ impl Names {
         if crate::planted::on(crate::planted::Bug::FoldForgotten) {
             return compared == Some(own);
         }
-        // Compare from the end, because one caller's names tend to share a prefix.
+        // Compare from the end to find a mismatch sooner, because a caller's names tend to share a
+        // prefix.
         let is_same = |(one, own): (u8, u8)| one.to_ascii_lowercase() == own;
         compared.is_some_and(|compared| {
             compared.len() == own.len() && compared.bytes().zip(own.bytes()).rev().all(is_same)
@@ -112,7 +113,8 @@ impl SubjectName {
     }
 
     /// Generates a name such as `corp.alice.k3x9w2` for a person admitted through a provider's
-    /// group. The user controls the middle part, so it is never used on its own.
+    /// group. The user controls the middle part, so the name also includes the issuer and a suffix
+    /// taken from the ID.
     pub(super) fn of_newcomer(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
         let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
         let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();

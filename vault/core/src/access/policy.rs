@@ -32,20 +32,22 @@ pub enum Credential {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     identities: OrdMap<SubjectName, Arc<Identity>>,
-    /// Excludes the built-in groups.
+    /// The user-created groups. The built-in groups are not stored.
     groups: OrdSet<SubjectName>,
     /// Bindings by subject. Invariant: no list is empty, and each subject exists.
     bindings: OrdMap<SubjectName, Arc<[Binding]>>,
-    /// Invariant: contains exactly the credentials in `identities`.
+    /// Maps each credential to its owner. Invariant: contains exactly the credentials in
+    /// `identities`.
     credentials: OrdMap<Credential, Arc<Identity>>,
-    /// May include expired requests.
+    /// The access requests, some of which may have expired.
     pub(super) requests: OrdMap<ObjectId, AccessRequest>,
     pub(super) index: u64,
     binding_count: usize,
     session_count: usize,
-    /// Invariant: includes the issuer of every JWT login.
+    /// The trusted JWT issuers. Invariant: includes the issuer of every JWT login.
     pub(super) issuers: OrdMap<IssuerName, Arc<Issuer>>,
-    /// Invariant: each session was created with a login or token that its identity still has.
+    /// The sessions of programs. Invariant: each session was created with a login or token that its
+    /// identity still has.
     pub(super) programs: ProgramSessions,
 }
 

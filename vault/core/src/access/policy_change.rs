@@ -8,7 +8,7 @@ use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 
 use super::identity::{
-    Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher,
+    Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
 };
 use super::issuer::Issuer;
 use super::names::{IssuerName, SubjectName};
@@ -60,7 +60,8 @@ pub enum PolicyChange {
         force: bool,
     },
     JwtLogin(Box<JwtEntry>),
-    /// Logs in with a token that was presented to the manager from this address.
+    /// Logs in with an access token. `from` is the address from which the manager received the
+    /// token.
     TokenLogin {
         session: KeyDigest,
         token: TokenDigest,
@@ -114,9 +115,10 @@ impl IdentityChange {
 }
 
 impl Policy {
-    /// Returns the rights that a change requires. Managing identities and groups requires admin
-    /// over `*`, while managing a binding requires admin over its names. Any change that lets
-    /// someone act as a subject counts as granting all of that subject's bindings.
+    /// Returns the rights that a change requires. Managing identities and groups requires the admin
+    /// role over `*`, while managing a binding requires the admin role over the binding's names.
+    /// Any change that lets someone act as a subject counts as granting all of that subject's
+    /// bindings.
     pub fn needs(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
         let everybody = RequiredRight::of_all(Verb::Write, Kind::Access);
         let lasting =
@@ -127,10 +129,10 @@ impl Policy {
         };
         match step {
             PolicyChange::Grant(binding) => {
-                let room = everybody.to("add a binding here: the limit is almost reached, and the remainder is reserved for admins over '*'");
+                let room = everybody.to("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
                 // Granting a role to a provider's group also lets its members log in.
-                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant to a provider's group: that lets all its members log in, so it needs an admin over '*'"));
+                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
                 [RequiredRight::to_grant(binding)]
                     .into_iter()
                     .chain(is_full.then_some(room))
@@ -152,8 +154,9 @@ impl Policy {
                 let subjects =
                     known.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
                 let given = subjects.filter(|_| opens).flat_map(all_of);
-                // Tokens do not appear in policy files, and they gain any rights that their
-                // identity is granted later.
+                // The caller must remain an admin for the token's whole lifetime, because tokens do
+                // not appear in policy files and gain any rights that their identity is granted
+                // later.
                 let token = change.add_token.iter().map(|token| lasting(token.until));
                 let given =
                     given.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
@@ -163,8 +166,8 @@ impl Policy {
                 [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
             }
             PolicyChange::Remove(_) => vec![everybody],
-            // Anyone who controls an issuer's keys can log in as any of its current or future
-            // users.
+            // Require a permanent admin, because anyone who controls an issuer's keys can log in as
+            // any of its current or future users.
             PolicyChange::SetIssuer(_) => {
                 vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)]
             }
@@ -173,7 +176,7 @@ impl Policy {
             }
             PolicyChange::Request(step) => self.needs_of_request(step, now),
             PolicyChange::Apply(batch) => self.needs_of_batch(batch, now),
-            // Holding the credential is all the authorization that these need.
+            // Logging in or out requires only the credential itself, not any right.
             PolicyChange::Login { .. }
             | PolicyChange::Logout(_)
             | PolicyChange::JwtLogin(_)
@@ -181,8 +184,8 @@ impl Policy {
         }
     }
 
-    /// Returns whether a binding limit is almost reached. The remainder is reserved, so that a team
-    /// lead cannot block root from granting.
+    /// Returns whether a limit on the number of bindings is almost reached. The last 10% is
+    /// reserved, so that a team lead cannot prevent root from granting roles.
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
         let is_other = |one: &&Binding| now < one.until && !one.is(binding);
@@ -250,8 +253,9 @@ impl Policy {
                 || ". See: coffer access ls".to_owned(),
                 |group| format!(", but the group {group} does. To remove {subject} from it, run: coffer access group rm {group} {subject}"),
             );
-            return Err(RefusalKind::NotFound
-                .because(format!("{subject} has no binding as {role} over '{names}'{hint}")));
+            return Err(RefusalKind::NotFound.because(format!(
+                "{subject} has no direct binding for the {role} role over '{names}'{hint}"
+            )));
         }
         self.retain_bindings(subject, |one| !one.is(binding));
         Ok(())
@@ -313,7 +317,7 @@ impl Policy {
         if let Some(digest) = *remove_token {
             identity.token(digest).ok_or_else(|| missing("token"))?;
             identity.tokens.retain(|token| token.digest != digest);
-            self.programs.remove_of(name, |session| session.by == Voucher::Token(digest));
+            self.programs.remove_of(name, |session| session.by == SessionOrigin::Token(digest));
         }
         add_login.iter().try_for_each(|login| self.add_login(identity, login))?;
         add_token.iter().try_for_each(|token| self.add_token(identity, token, now))
@@ -442,7 +446,7 @@ impl Policy {
         self.drop_expired_sessions(now);
         let mut identity = self.identity_for_ssh_key(by, code, now)?.clone();
         self.add_login(&mut identity, &Login::SshKey(by))?;
-        let session = Session::new(key, Voucher::SshKey(by), identity.until);
+        let session = Session::new(key, SessionOrigin::SshKey(by), identity.until);
         self.open_session(identity, session, code, now)
     }
 

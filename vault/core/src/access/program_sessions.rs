@@ -1,6 +1,6 @@
 //! The sessions of pipelines and other programs. One identity can have thousands, so they are
 //! stored separately from people's sessions and have their own limit. Reaching the limit never
-//! fails a login. Instead, the identity with the most sessions loses its oldest.
+//! causes a login to fail. Instead, the identity with the most sessions loses its oldest session.
 
 use std::sync::Arc;
 
@@ -17,7 +17,8 @@ const DROPPED_WITH_EACH_LOGIN: usize = 4;
 
 type Expiries = OrdSet<(Timestamp, KeyDigest)>;
 
-/// Invariant: all four indexes describe the same sessions, and no identity has an empty entry.
+/// All program sessions. Invariant: the four indexes describe the same sessions, and no identity
+/// has an empty entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ProgramSessions {
     by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
@@ -92,7 +93,7 @@ impl ProgramSessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{TokenDigest, Voucher};
+    use crate::access::{SessionOrigin, TokenDigest};
 
     #[test]
     fn full_table_evicts_the_busiest_identitys_oldest_session() {
@@ -101,7 +102,7 @@ mod tests {
         let mut log_in = |name: &SubjectName, n: u8, now| {
             let until = Timestamp::from_nanos(100 + u64::from(n));
             sessions.make_room(4, Timestamp::from_nanos(now));
-            let session = Session::new(key(n), Voucher::Token(TokenDigest([0; 32])), until);
+            let session = Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), until);
             sessions.insert(name.clone(), session);
             sessions.all().map(|(_, session)| session.key.bytes()[0]).collect::<Vec<_>>()
         };

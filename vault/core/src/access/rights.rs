@@ -1,5 +1,6 @@
-//! Decides whether a caller may currently perform a verb on a name. Every access check goes through
-//! here. Rights are purely additive, so the order of bindings does not matter.
+//! Decides whether a caller may currently perform an action (a `Verb`) on a named object. Every
+//! access check goes through here. Rights are purely additive, so the order of bindings does not
+//! matter.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 
 use coffer_pki::public::KeyDigest;
 
-use super::identity::{Binding, FOREVER, Identity, Login, Session, Voucher};
+use super::identity::{Binding, FOREVER, Identity, Login, Session, SessionOrigin};
 use super::names::{Names, SOCKET_GROUP, SubjectName, TLS_CA_GROUP};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
@@ -35,7 +36,7 @@ pub struct RequiredRight {
 }
 
 impl RequiredRight {
-    /// Creates a requirement that only has to hold now.
+    /// Creates a requirement for a right that the caller only needs to have at this moment.
     pub fn new(verb: Verb, kind: impl Into<Kind>, name: impl Into<Arc<str>>) -> Self {
         Self {
             verb,
@@ -47,7 +48,8 @@ impl RequiredRight {
         }
     }
 
-    /// Creates a requirement over all names, or on a kind that has no names.
+    /// Creates a requirement that covers all names, or that applies to a kind of object without
+    /// names, such as the cluster.
     pub fn of_all(verb: Verb, kind: Kind) -> Self {
         Self::new(verb, kind, "*")
     }
@@ -85,7 +87,8 @@ impl fmt::Display for RequiredRight {
 }
 
 impl Binding {
-    /// Returns whether the binding allows a verb on a name, ignoring its expiry.
+    /// Returns whether the binding allows an action on the named object. The binding's expiry is
+    /// ignored.
     pub fn allows(&self, verb: Verb, kind: Kind, name: &str) -> bool {
         let fits = || {
             if kind.has_names() {
@@ -201,13 +204,13 @@ impl Rights {
         lasting.find(|one| one.allows(need.verb, need.kind, &need.name))
     }
 
-    /// Returns whether the caller may perform a verb on a name.
+    /// Returns whether the caller may perform an action on the named object.
     pub fn may(&self, verb: Verb, kind: impl Into<Kind>, name: &str) -> bool {
         let kind = kind.into();
         self.is_root || self.bindings().any(|one| one.allows(verb, kind, name))
     }
 
-    /// Returns a binding that allows a verb on at least one name.
+    /// Returns a binding that allows an action on at least one object of this kind.
     pub fn binding_for_some(&self, verb: Verb, kind: Kind) -> Option<&Binding> {
         self.bindings().find(|one| one.allows(verb, kind, one.names.as_str()))
     }
@@ -221,7 +224,8 @@ impl Rights {
         Names::widest(seeing.map(|one| one.names.clone()))
     }
 
-    /// Rejects a key without a valid session, and a suspended or expired identity.
+    /// Rejects the caller if it has no valid session, or if its identity is suspended or has
+    /// expired.
     pub fn require_login(&self) -> Result<(), AccessRefusal> {
         let again =
             |text: &str| RefusalKind::Unauthenticated.because(format!("{text}: coffer login"));
@@ -242,7 +246,9 @@ impl Rights {
     /// from this address.
     pub fn require_login_from(&self, address: IpAddr) -> Result<(), AccessRefusal> {
         self.require_login()?;
-        let Some(Voucher::Token(digest)) = self.session().map(|one| &one.by) else { return Ok(()) };
+        let Some(SessionOrigin::Token(digest)) = self.session().map(|one| &one.by) else {
+            return Ok(());
+        };
         if self.identity().and_then(|one| one.token(*digest)).is_some_and(|it| it.allows(address)) {
             return Ok(());
         }
@@ -270,7 +276,7 @@ impl Rights {
             )
         } else if (*kind, &**name) == (Kind::Access, "*") && self.binding_for_some(*verb, *kind).is_some() {
             format!(
-                "{caller} may {verb} access only for some names. People, groups and bindings over '*' require root or an admin over '*': ask one of them"
+                "{caller} may {verb} access only for some names. Only root or an admin over '*' can manage identities, groups and bindings over '*'"
             )
         } else {
             let names = if kind.has_names() { name } else { "*" };
@@ -279,7 +285,7 @@ impl Rights {
         }))
     }
 
-    /// Checks that the caller may perform a verb on at least one name.
+    /// Checks that the caller may perform an action on at least one object of this kind.
     pub fn require_some(&self, verb: Verb, kind: Kind) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for_some(verb, kind).is_some() {
             return Ok(());
@@ -290,7 +296,7 @@ impl Rights {
         self.require_login()?;
         let caller = self.caller();
         Err(RefusalKind::Denied.because(match (verb, kind) {
-            (Verb::See, Kind::Access) => format!("{caller} may not see people and their rights. To see your own, run: coffer whoami"),
+            (Verb::See, Kind::Access) => format!("{caller} may not view identities and their rights. To view your own rights, run: coffer whoami"),
             (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
             _ => format!(
                 "{caller} may not {verb} any {kind}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",

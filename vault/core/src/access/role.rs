@@ -86,7 +86,7 @@ impl From<Class> for Kind {
 }
 
 impl Role {
-    /// Returns whether the role allows a verb on a kind.
+    /// Returns whether the role allows an action on this kind of object.
     pub fn has(self, verb: Verb, kind: Kind) -> bool {
         let [secret, config, service, node, cluster, access, audit] = match self {
             Self::Reader => ["sr", "sr", "", "", "", "", ""],
@@ -114,7 +114,7 @@ impl Role {
         })
     }
 
-    /// Returns the roles that allow a verb on a kind, least privileged first.
+    /// Returns the roles that allow an action on this kind of object, least privileged first.
     pub fn with(verb: Verb, kind: Kind) -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().filter(move |role| role.has(verb, kind))
     }
@@ -137,8 +137,9 @@ mod tests {
         assert!(Role::with(Verb::Write, Kind::Access).eq([Role::Admin]));
     }
 
-    /// This ensures that a client never writes back a redacted spec, guessing a value reveals
-    /// nothing new, and errors never reveal a hidden object.
+    /// Because writers can also read, a client never writes back a redacted spec, and guessing a
+    /// value reveals nothing new. Because every right includes `see`, errors never reveal a hidden
+    /// object.
     #[test]
     fn writers_can_read_and_every_right_includes_see() {
         for (role, verb, kind) in all_rights().filter(|(.., kind)| *kind != Kind::Audit) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use coffer_pki::jwt::{Claims, quoted};
 use coffer_pki::public::KeyDigest;
 
-use super::identity::{CodeDigest, Identity, Login, Session, Voucher};
+use super::identity::{CodeDigest, Identity, Login, Session, SessionOrigin};
 use super::issuer::{Issuer, OidcClient};
 use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, SubjectName};
@@ -58,8 +58,8 @@ impl Policy {
         match self.issuer(name) {
             None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
             Some(known) if (known.kind, &known.url) == (issuer.kind, &issuer.url) => {}
-            // Claims are only meaningful for one issuer, so only an unused issuer can change its
-            // kind or URL.
+            // The claims in existing logins are meaningful only for the original issuer, so an
+            // issuer's kind or URL can change only while it is unused.
             Some(_) if self.subjects_of_issuer(name).is_empty() => {}
             Some(_) => {
                 return Err(RefusalKind::Invalid.because(format!(
@@ -198,7 +198,7 @@ impl Policy {
                 listed(names.into_iter())
             ))),
             None => Err(RefusalKind::Denied.because(format!(
-                "this JWT from {} matches no login{}: it has {}. Compare that with: coffer access inspect {}",
+                "this JWT from {} matches no login{}. Its claims are: {}. To see the expected claims, run: coffer access inspect {}",
                 issuer.name,
                 wanted.map(|name| format!(" of {name}")).unwrap_or_default(),
                 claims_text(claims, issuer.kind.identifying_claims()),
@@ -222,7 +222,7 @@ impl Policy {
                 if !self.has_subject(name)
                     && entry.groups.iter().any(|it| self.is_bound(it, now)) =>
             {
-                // The last tenth of the limit is reserved for invited identities.
+                // The last 10% of the identity limit is reserved for invited identities.
                 let room = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
                 AccessRefusal::require_room(self.identities().len(), room, "identities")?;
                 Ok(Arc::new(Identity::new(*id, name.clone())))
@@ -239,7 +239,7 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         let JwtEntry { session: key, login, groups, code, .. } = entry;
         self.issuer(login.issuer()).ok_or_else(|| no_issuer(login.issuer()))?;
-        let (key, by) = (*key, Voucher::Jwt(login.clone()));
+        let (key, by) = (*key, SessionOrigin::Jwt(login.clone()));
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
             return self.open_program_session(
@@ -290,7 +290,8 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let (identity, token) = self.token_owner(digest, from, now)?;
-        let session = Session::new(key, Voucher::Token(digest), token.until.min(identity.until));
+        let session =
+            Session::new(key, SessionOrigin::Token(digest), token.until.min(identity.until));
         let is_noted =
             token.used_at.is_some_and(|at| at.secs() / DAY_SECS == now.secs() / DAY_SECS);
         let identity = Arc::clone(identity);
@@ -339,7 +340,8 @@ impl Policy {
             return invalid("this token already exists");
         }
         for ended in identity.tokens.extract_if(.., |one| one.until <= now) {
-            self.programs.remove_of(&identity.name, |one| one.by == Voucher::Token(ended.digest));
+            self.programs
+                .remove_of(&identity.name, |one| one.by == SessionOrigin::Token(ended.digest));
         }
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.because(format!(
@@ -361,8 +363,8 @@ fn groups_of<'a>(
     claims_text.filter_map(|group| SubjectName::parse(&format!("{}:{group}", issuer.name)).ok())
 }
 
-/// Returns the JWT claims to record in the audit log. Notes are truncated, so `sub`, the longest,
-/// comes last.
+/// Returns the JWT claims to record in the audit log. Long notes are truncated, so `sub`, which is
+/// the longest claim, comes last.
 pub fn audit_note(claims: &Claims<'_>) -> String {
     claims_text(claims, &["iss", "jti", "sub"])
 }

@@ -93,7 +93,8 @@ impl Rights {
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
         });
         if !self.may(Verb::Read, Kind::Secret, "*") {
-            // An exact byte count would reveal the length of each new value.
+            // Round the memory usage up to a whole MiB, because an exact byte count would reveal
+            // the length of each new value.
             facts.memory_used = facts
                 .memory_used
                 .next_multiple_of(1 << 20)

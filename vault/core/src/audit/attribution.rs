@@ -5,7 +5,7 @@ mod note;
 
 pub use note::Note;
 
-use crate::access::{Binding, Policy, PolicyChange, Rights, Session, Voucher};
+use crate::access::{Binding, Policy, PolicyChange, Rights, Session, SessionOrigin};
 use crate::time::Timestamp;
 
 /// A caller's details. They are stored as text because the record may outlive the identity and the
@@ -17,22 +17,24 @@ pub struct Attribution {
     pub binding: String,
     /// A description of the access change, or the reason that the call was rejected.
     pub detail: String,
-    /// A note added when the command is applied. The actor's own note takes precedence.
+    /// A note that is added when the command is applied. If the caller supplied a note, that one is
+    /// recorded instead.
     pub note: Note,
 }
 
 impl Attribution {
-    /// Returns the attribution for a login: the session, and the identity if there is a match.
+    /// Returns the attribution for a login. It names the new session and, if the credentials match
+    /// an identity, that identity.
     pub(crate) fn of_login(policy: &Policy, step: &PolicyChange, now: Timestamp) -> Option<Self> {
         let (name, key, by) = if let PolicyChange::Login { session, by, code } = step {
             let name = policy.identity_for_ssh_key(*by, *code, now).map(|one| one.name.clone());
-            (name, *session, Voucher::SshKey(*by))
+            (name, *session, SessionOrigin::SshKey(*by))
         } else if let PolicyChange::TokenLogin { session, token, from } = step {
             let name = policy.token_owner(*token, *from, now).map(|(one, _)| one.name.clone());
-            (name, *session, Voucher::Token(*token))
+            (name, *session, SessionOrigin::Token(*token))
         } else if let PolicyChange::JwtLogin(entry) = step {
             let name = policy.identity_for_jwt(entry, now).map(|one| one.name.clone());
-            (name, entry.session, Voucher::Jwt(entry.login.clone()))
+            (name, entry.session, SessionOrigin::Jwt(entry.login.clone()))
         } else {
             return None;
         };

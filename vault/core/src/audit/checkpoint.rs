@@ -25,7 +25,7 @@ pub struct Checkpoint {
 pub enum CheckpointError {
     #[error("expected a complete line from 'coffer audit checkpoint', starting with {PREFIX}")]
     Form,
-    #[error("this cluster did not sign that checkpoint, or the line was changed")]
+    #[error("the checkpoint was not signed by this cluster, or has been modified")]
     Signature,
 }
 

@@ -19,17 +19,17 @@ pub struct Schedule {
     pub keep: u32,
     /// The `age` public keys to encrypt to.
     pub recipients: Vec<String>,
-    /// An absolute path, used on every manager.
+    /// The directory for backup files. It is an absolute path, and is the same on every manager.
     pub dir: String,
 }
 
 /// A partial update to the schedule. Unset fields keep their current values.
 #[derive(Clone, Debug, Default)]
 pub struct ScheduleChange {
-    /// 0 disables backups.
+    /// The interval between backups, or 0 to disable them.
     pub every_secs: Option<u64>,
     pub keep: Option<u32>,
-    /// An empty list keeps the current recipients.
+    /// The new recipients. An empty list keeps the current ones.
     pub recipients: Vec<String>,
     pub dir: Option<String>,
 }
@@ -328,7 +328,7 @@ mod tests {
         assert!(backups.step(at(13), BackupChange::Report(asked, Ok((40, 900)))));
         let made = CompletedBackup { node: maker, at: at(13), index: 40, bytes: 900 };
         assert_eq!((backups.made, backups.asked), (Some(made), None));
-        assert!(!backups.step(at(14), BackupChange::Report(asked, Ok((40, 900)))), "once");
+        assert!(!backups.step(at(14), BackupChange::Report(asked, Ok((40, 900)))), "duplicate");
         assert_eq!(backups.next(at(112), &ready()), None);
         assert_eq!(backups.next(at(113), &ready()), Some(node(2)));
         backups.step(at(114), BackupChange::Set(None));
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn lateness_counts_from_when_the_schedule_was_set() {
+    fn first_backup_deadline_starts_when_schedule_is_set() {
         let mut backups = Backups::default();
         backups.step(at(50_000), BackupChange::Set(Some(schedule(1_000))));
         assert_eq!(backups.due_at(), Some(at(50_000)));

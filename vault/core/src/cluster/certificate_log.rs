@@ -8,7 +8,7 @@ use coffer_pki::issued::{self, ChainError, Record, Subject};
 
 use crate::state::Issued;
 
-/// Records by number.
+/// Certificate log records, keyed by sequence number.
 pub type Records = BTreeMap<u64, Arc<Record>>;
 
 /// The part of the certificate log that is available on this manager.
@@ -39,7 +39,8 @@ impl<'a> CertificateLog<'a> {
         Self { issued, known, changed }
     }
 
-    /// Returns whether at least `limit` records before `end` are available, or the log is complete.
+    /// Returns whether a page can be served from the available records. It can if there are at
+    /// least `limit` records before `end`, or if no records are missing.
     pub fn has_page(&self, end: u64, limit: usize) -> bool {
         self.known.range(..end).count() >= limit || self.issued.is_whole()
     }
@@ -52,8 +53,8 @@ impl<'a> CertificateLog<'a> {
         page.map(move |(_, record)| (&**record, self.is_crossing(record)))
     }
 
-    /// Returns whether a record is a cross-signed certificate. A root CA is always logged first, so
-    /// any later CA certificate with its key is one.
+    /// Returns whether a record is a cross-signed certificate. A root certificate is always logged
+    /// first, so any later CA certificate with the same key must be cross-signed.
     fn is_crossing(&self, record: &Record) -> bool {
         let is_authority = |record: &Record| record.facts.subject == Subject::Authority;
         let is_same =

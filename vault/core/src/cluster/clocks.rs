@@ -32,7 +32,6 @@ impl ClockOffset {
         self.ahead_ns.unsigned_abs().saturating_sub(self.within_ns)
     }
 
-    /// Returns the offset in milliseconds.
     pub fn ahead_ms(self) -> i64 {
         self.ahead_ns.checked_div(1_000_000).unwrap_or_default()
     }
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn outlier_clock_is_blamed_even_if_local() {
+    fn outlier_clock_is_identified_even_if_local() {
         let against = |rows: &[(u8, i64)]| {
             let one = |(key, secs): &(u8, i64)| {
                 (*key, ClockOffset { ahead_ns: *secs * 1_000_000_000, within_ns: 7 })

@@ -46,7 +46,7 @@ pub struct Token {
     pub returning: Option<NodeId>,
 }
 
-/// The status of a join token.
+/// Whether a join token can still be used, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinTokenStatus {
     Good,

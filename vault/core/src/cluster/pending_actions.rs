@@ -7,10 +7,11 @@
 pub struct PendingActions {
     /// A manager that knew the data keys has left, so a new data key is needed.
     pub key_after_loss: Option<u64>,
-    /// Autolock was turned on, so a data key is needed that has never been on disk unencrypted.
+    /// Autolock was turned on, so the cluster needs a new data key that has never been stored on
+    /// disk unencrypted.
     pub key_after_lock: Option<u64>,
     /// A manager that knew the manager join token has left, so the token must be rotated and sealed
-    /// under a data key that it never had.
+    /// under a data key that the former manager never had.
     pub manager_token: Option<u64>,
     /// A manager that knew the root CA key has left, so a root CA rotation with at least this ID is
     /// needed. An operator must start it.

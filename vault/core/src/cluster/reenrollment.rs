@@ -2,7 +2,7 @@
 //! retired. The node must still prove that it holds a key listed in its record.
 
 use crate::id::NodeId;
-use crate::limits::RETURN_SECS;
+use crate::limits::REENROLL_GRACE_SECS;
 use crate::node::{Node, Role};
 
 /// The error for a node that was offline too long to re-enroll without an operator's approval.
@@ -16,11 +16,12 @@ pub struct ReenrollmentExpired {
     pub late_secs: u64,
 }
 
-/// Checks whether a node may get a new certificate by proving its previous key. `woke_secs` is when
-/// the cluster last came back online, since no node could renew while it was down.
+/// Checks whether a node may get a new certificate by proving that it holds its previous key.
+/// `woke_secs` is when the cluster last came back online, since no node could renew while it was
+/// down.
 pub fn may_reenroll(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), ReenrollmentExpired> {
     let end_secs = node.certificate_end_secs;
-    let is_within = |from_secs: u64| now_secs <= from_secs.saturating_add(RETURN_SECS);
+    let is_within = |from_secs: u64| now_secs <= from_secs.saturating_add(REENROLL_GRACE_SECS);
     let may = match node.role {
         _ if now_secs <= end_secs.max(node.trust.returns_until_secs) => true,
         Role::Worker => is_within(end_secs.max(woke_secs)),

@@ -38,10 +38,11 @@ pub struct Roots {
     pub denied: Vec<KeyPin>,
     /// The certificate lifetime, if one was configured.
     pub lifetime_secs: Option<u64>,
-    /// When the cluster last recovered from an outage so long that all managers' certificates had
+    /// When the cluster last came back from an outage during which all managers' certificates
     /// expired, in Unix seconds.
     pub woke_secs: u64,
-    /// The external CAs that sign with the current root CA. Empty if the managers sign.
+    /// The external CAs that sign with the current root CA. Empty if the managers sign certificates
+    /// themselves.
     pub external: Vec<HttpsUrl>,
 }
 
@@ -70,7 +71,7 @@ pub struct Change {
     pub generation: Generation,
     /// The new root CA's certificate, as one PEM block.
     pub certificate: String,
-    /// `None` if only an external CA has the key.
+    /// The new root CA's sealed private key, or `None` if only an external CA has it.
     pub key: Option<Sealed>,
     /// The new root CA, cross-signed by the current one. Empty if the current one is compromised or
     /// the managers cannot sign with it.
@@ -78,16 +79,18 @@ pub struct Change {
     /// The current root CA, cross-signed by the new one, for rolling back. Like `link`, it may be
     /// empty.
     pub back_link: String,
-    /// The external CAs that sign with the new root CA. Empty if the managers sign.
+    /// The external CAs that sign with the new root CA. Empty if the managers sign certificates
+    /// themselves.
     pub external: Vec<HttpsUrl>,
 }
 
 /// The parameters for starting a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Begin {
-    /// The last rotation's ID plus one.
+    /// The new rotation's ID, which must be the last rotation's ID plus one.
     pub id: u64,
-    /// The last used generation plus one. The key is sealed for this generation.
+    /// The new root CA's generation, which must be the last used generation plus one. The key is
+    /// sealed for this generation.
     pub to: Generation,
     pub manner: RotationMode,
     pub options: Options,
@@ -113,7 +116,8 @@ pub enum RotationStep {
     /// Finishes a rotation that is in the given phase. Includes new worker and manager join tokens
     /// if the root CA changes.
     Finish(u64, Phase, Option<Box<[Sealed; 2]>>),
-    /// Sets the external CAs for the current root CA. With an empty list, the managers sign again.
+    /// Sets the external CAs for the current root CA. With an empty list, the managers go back to
+    /// signing certificates themselves.
     SignBy(Vec<HttpsUrl>),
 }
 
@@ -148,7 +152,7 @@ pub enum RootRefusal {
     #[error("the root CA rotation is already being aborted")]
     AlreadyAborted,
     #[error(
-        "cannot go back to the old root CA because its key is compromised; rotate again once this rotation has finished"
+        "cannot roll back to the old root CA because its key is compromised; rotate again once this rotation has finished"
     )]
     Compromised,
     /// The certificate was signed by a root CA that is not the current signer, and must be

@@ -4,7 +4,7 @@
 //! a majority of the managers' clocks agree on a jump. A single manager is its own majority, so a
 //! jump in its clock must persist for a while before it is trusted.
 
-use crate::limits::{CLOCK_AWAY_NS, CLOCK_JUMP_HOLDS_NS, STAMP_AHEAD_NS};
+use crate::limits::{CLOCK_JUMP_SETTLE_NS, STAMP_AHEAD_NS, STARTUP_CLOCK_GAP_NS_MAX};
 use crate::time::Timestamp;
 
 /// Readings of all clocks, taken at the same moment.
@@ -93,7 +93,8 @@ impl Stamper {
             self.anchor = Some(Anchor { at: now.wall, steady_ns: now.steady_ns });
         }
         let target = if is_followed { now.wall } else { expected };
-        // Accept a jump in full if a majority agrees with it. Otherwise, limit each step.
+        // If the clock jumped and the jump is trusted, follow it fully. Otherwise, limit how far
+        // the timestamp can advance beyond the elapsed time.
         let most = self.last.plus(passed).plus(STAMP_AHEAD_NS);
         let target = if off && is_followed { target } else { target.min(most) };
         // If the clock is behind the last timestamp, advance at half speed until it catches up.
@@ -109,7 +110,7 @@ impl Stamper {
         let (last, at) = (self.last, self.last.max(now.wall));
         let away = if last == Timestamp::default() { 0 } else { apart(now.wall, last) };
         let clock = match now.wall >= last {
-            true if away > CLOCK_AWAY_NS => ClockStatus::Ahead { by_ns: away },
+            true if away > STARTUP_CLOCK_GAP_NS_MAX => ClockStatus::Ahead { by_ns: away },
             false if away > STAMP_AHEAD_NS => ClockStatus::Behind { by_ns: away },
             _ => ClockStatus::Fine,
         };
@@ -129,7 +130,7 @@ impl Stamper {
         let jump = same.unwrap_or(Jump { seen_ns: now.steady_ns, course: here });
         self.jump = Some(jump);
         let held = now.steady_ns.saturating_sub(jump.seen_ns);
-        is_majority(now) && (now.managers > 1 || held >= CLOCK_JUMP_HOLDS_NS)
+        is_majority(now) && (now.managers > 1 || held >= CLOCK_JUMP_SETTLE_NS)
     }
 
     fn verdict(&self, wall: Timestamp, expected: Timestamp) -> ClockStatus {

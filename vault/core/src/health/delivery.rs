@@ -1,4 +1,5 @@
-//! Warnings about workers that are down, rotations that did not arrive, and tasks that do not stop.
+//! Warnings about workers that are down, rotated values that have not reached their tasks, and
+//! tasks that are slow to stop.
 
 use super::{Warning, first_of, warning};
 use crate::secret::Class;
@@ -15,14 +16,14 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("these workers are down and cannot receive rotations: {named}"),
-            "start cofferd there; if a node is gone for good: coffer node rm NODE",
+            "start cofferd on those nodes; if a node is gone for good, run: coffer node rm NODE",
         ));
     }
     if let Some((class, first)) = troubles.lagging.first() {
         all.push(warning(
             false,
             format!("old versions are still in use: {}", objects(&troubles.lagging)),
-            format!("see who holds them, and why: coffer {class} versions {first}"),
+            format!("see what still uses them, and why: coffer {class} versions {first}"),
         ));
     }
     if let Some((class, first)) = troubles.failed_canaries.first() {
@@ -50,7 +51,7 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             false,
             format!("a failure has paused the restarts after a rotation for these volumes: {named}"),
             format!(
-                "see what failed: coffer volume ps {first}; then start it again, or roll the secret back"
+                "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
             ),
         ));
     }

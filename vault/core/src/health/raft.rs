@@ -63,7 +63,8 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     for manager in &facts.managers {
         let name = &manager.hostname;
         if manager.is_down() {
-            // Use the ID, because a machine that was wiped and rejoined has the same hostname.
+            // Use the node ID in the hint, because a machine that was wiped and then rejoined
+            // appears twice under the same hostname.
             let id = manager.node.map_or_else(|| name.clone(), |id| id.to_string());
             all.push(warning(
                 true,
@@ -88,8 +89,8 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     if voters == 2 {
         all.push(warning(
             false,
-            "two managers are no safer than one: if either is lost, nothing can be changed",
-            "add a third: coffer swarm join-token manager",
+            "two managers are no safer than one: if either is lost, the cluster cannot accept changes",
+            "add a third manager: coffer swarm join-token manager",
         ));
     }
     if facts.is_rotating {
@@ -119,7 +120,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
             all.push(warning(
                 false,
                 format!("manager {name} still uses its old peer key: {obstacle}"),
-                "until then, an old copy of its disk is accepted as that manager",
+                "until the key is replaced, an old copy of its disk can impersonate that manager",
             ));
         }
         if membership_view.has_missed_removal(record) {
@@ -132,8 +133,8 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
     }
 }
 
-/// Returns the first thing to try when managers are unreachable. A locked manager appears down to
-/// the others.
+/// Returns a hint to unlock the managers, or an empty string if autolock is off. The hint is needed
+/// because a locked manager appears to be down.
 fn unlock_hint(facts: &Facts, managers: &str) -> String {
     if facts.has_autolock {
         format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")

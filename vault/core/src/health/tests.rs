@@ -217,7 +217,7 @@ fn stored(object: &str, days: [u64; 2]) -> StoredCertificate {
 }
 
 #[test]
-fn stored_certificate_warns_in_last_month_or_quarter() {
+fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
     // Each row has the certificate's first and last day, the current day, and whether a warning is
     // expected.
     for (days, today, is_warned) in [
@@ -293,10 +293,10 @@ fn failed_backup_warning_names_the_host() {
 fn missing_backup_schedule_warns_after_a_day() {
     for (age_secs, is_scheduled, expected) in [
         (0, false, false),
-        (BACKUPS_WANTED_AFTER_SECS - 1, false, false),
-        (BACKUPS_WANTED_AFTER_SECS, false, true),
-        (BACKUPS_WANTED_AFTER_SECS * 9, false, true),
-        (BACKUPS_WANTED_AFTER_SECS * 9, true, false),
+        (NO_BACKUPS_WARN_SECS - 1, false, false),
+        (NO_BACKUPS_WARN_SECS, false, true),
+        (NO_BACKUPS_WARN_SECS * 9, false, true),
+        (NO_BACKUPS_WARN_SECS * 9, true, false),
     ] {
         let mut facts = Facts { now_secs: 10 * 86_400, ..healthy() };
         facts.founded_secs = facts.now_secs - age_secs;

@@ -41,7 +41,7 @@ pub struct KeyDigest(pub [u8; 32]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealedAt {
     Version(Class, ObjectId, u32),
-    /// One of the cluster's own values, other than a root CA key.
+    /// A value in the cluster record, other than a root CA key.
     Own(Kind),
     /// A root CA key.
     Root(Generation),
@@ -104,7 +104,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kinds that belong to the cluster itself.
+    /// The kinds of values that are stored in the cluster record.
     pub const OWN: [Self; 7] = [
         Self::RootKey,
         Self::WorkerToken,
@@ -189,7 +189,8 @@ impl Sealed {
 #[error("cannot open the sealed value")]
 pub struct OpenError;
 
-/// Seals a value for the given context. The nonce must be unique, and a random one is.
+/// Seals a value for the given context. The nonce must be unique. It is long enough to be chosen at
+/// random.
 ///
 /// # Panics
 /// Does not panic in practice, because values are far below the cipher's limit of 256 GiB.
@@ -328,7 +329,7 @@ mod tests {
 
     #[test]
     fn sealed_format_is_stable() {
-        // Checked against another implementation of the cipher.
+        // The expected bytes were checked against another implementation of the cipher.
         let hex = sealed().text.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
         assert_eq!(hex.concat(), "c8138eff19010ccbdea8dbfb255b2725c3ea5337bb");
         let data = context().associated_data(Epoch(3));

@@ -73,7 +73,6 @@ impl UnlockKey {
         text
     }
 
-    /// Returns the key's bytes.
     pub fn expose(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }

@@ -15,7 +15,8 @@ pub enum Rank {
     Manager,
 }
 
-/// A connection's source address, and its rank until it authenticates.
+/// A connection's source address, and the priority class that applies until the connection is
+/// authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub address: IpAddr,
@@ -26,7 +27,7 @@ pub struct Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Direct,
-    /// Another manager forwarded it from this address.
+    /// Another manager forwarded the connection. The address is that of the original client.
     Forwarded(IpAddr),
 }
 
@@ -35,7 +36,8 @@ pub enum Route {
 pub struct KnownAddresses {
     /// The addresses in the managers' records.
     managers: BTreeSet<IpAddr>,
-    /// The addresses that nodes have authenticated from, which are not in their records.
+    /// The addresses that nodes have authenticated from. These are tracked here because node
+    /// records do not contain them.
     nodes: BTreeSet<IpAddr>,
     /// The entries of `nodes`, oldest first.
     proven: VecDeque<IpAddr>,

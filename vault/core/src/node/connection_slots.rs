@@ -16,8 +16,8 @@ pub enum LimitKey {
     Client([u8; 32]),
     /// All sessions of one identity.
     Identity(ObjectId),
-    /// All `--api-addr` keys without a session. The audit log counts them together, because they
-    /// can come from any number of addresses.
+    /// All clients of `--api-addr` whose key has no session. The audit log counts them together,
+    /// because they can connect from any number of addresses.
     Strangers,
     Node(NodeId),
     /// All callers with a manager certificate for an unknown key. They are counted together because

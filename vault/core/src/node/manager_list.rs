@@ -54,8 +54,8 @@ fn is_confirmed(subject: NodeId, known: &BTreeSet<NodeId>, said: &[Statement]) -
 }
 
 /// Returns a manager's entry, preferring its own authenticated statement, then that of the first
-/// confirmed manager to list it. A removed manager is not used, because it could list its own keys
-/// for the others.
+/// confirmed manager to list it. A removed manager's statement is ignored, because it could
+/// substitute its own keys for those of other managers.
 fn entry<'a>(
     subject: NodeId,
     known: &BTreeSet<NodeId>,
@@ -67,7 +67,8 @@ fn entry<'a>(
     own.chain(others).find_map(|one| one.managers.iter().find(|manager| manager.id == subject))
 }
 
-/// Returns the managers that the responses confirm. Only known managers were queried.
+/// Returns the managers that the responses confirm. The responses must all come from known
+/// managers.
 pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedManager> {
     let all = said.iter().flat_map(|one| &one.managers).map(|manager| manager.id);
     let all: BTreeSet<NodeId> = all.collect();
@@ -75,7 +76,7 @@ pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedMana
     confirmed.filter_map(|id| entry(id, known, said).cloned()).collect()
 }
 
-/// A worker's stored knowledge of the managers.
+/// The lists of managers that a worker stores on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustedManagers {
     /// The managers that the worker accepts instructions from.
@@ -86,8 +87,8 @@ pub struct TrustedManagers {
 }
 
 impl TrustedManagers {
-    /// Returns all managers that may be queried. The electors' entries take precedence, since their
-    /// votes count.
+    /// Returns all managers that may be queried. If a manager is in both lists, its entry in
+    /// `electors` is used, because that list is harder to tamper with.
     pub fn known(&self) -> Vec<ListedManager> {
         let mut known: BTreeMap<NodeId, ListedManager> = BTreeMap::new();
         for one in self.electors.iter().chain(&self.managers) {
@@ -106,7 +107,8 @@ impl TrustedManagers {
         }
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|one| one.id).collect();
         let heard: Vec<_> = said.iter().filter(|one| electors.contains(&one.from)).collect();
-        // If no elector responded, fall back to their successors.
+        // If none of the electors responded, count the responses of the managers that were added
+        // since.
         let counted: Vec<Statement> = match heard.len() {
             0 => said.to_vec(),
             _ => heard.iter().copied().cloned().collect(),

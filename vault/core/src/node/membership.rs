@@ -31,9 +31,9 @@ pub struct Member {
     pub addr: String,
     pub keys: Vec<KeyPin>,
     pub is_voter: bool,
-    /// Whether it answered the latest heartbeats.
+    /// Whether the member responded to the latest heartbeats.
     pub is_responsive: bool,
-    /// The last entry that it is known to have flushed.
+    /// The index of the last log entry that the member is known to have flushed.
     pub matched: Option<u64>,
 }
 
@@ -53,13 +53,13 @@ pub struct MembershipView {
 /// A step that brings the membership closer to the node records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Makes these the voters. Former voters leave the membership.
+    /// Replaces the set of voters. Voters that are not in the new set leave the membership.
     SetVoters(BTreeSet<u64>),
     /// Transfers leadership, because the leader is being demoted.
     HandOver,
     /// Adds a manager as a non-voting learner.
     AddLearner(RecordedManager),
-    /// Copies the address and peer keys of a record into the membership.
+    /// Updates a Raft member's address and peer keys to match the manager's record.
     UpdateMember(RecordedManager),
     RemoveLearner(u64),
     ChangeSeat(NodeId, u64, SeatChange),
@@ -68,7 +68,7 @@ pub enum MembershipStep {
 /// The reason that a role change or peer key change has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("the node has not started as a manager yet; run coffer status there")]
+    #[error("the node has not started as a manager yet; run coffer status on that node")]
     NotAdmitted,
     #[error(
         "the leader cannot reach the node at {0}; check cofferd and its --advertise-addr there"
@@ -93,12 +93,13 @@ impl MembershipView {
         }
         let (leaving, staying): (Vec<_>, Vec<_>) =
             self.records.iter().partition(|record| record.seat.demotion.is_some());
-        // A replacement becomes a voter before the manager it replaces is removed.
+        // Promotions come first, so that a new manager becomes a voter before the one it replaces
+        // is removed.
         let promotions = staying.iter().filter_map(|record| self.promotion_step(record));
         let demotions = leaving.iter().filter_map(|record| self.demotion_step(record));
         let upkeep = self.records.iter().filter_map(|record| self.upkeep_step(record));
         let mut steps: Vec<_> = promotions.chain(demotions).chain(upkeep).collect();
-        // Adding a learner waits for a connection, so it must not hold up the other steps.
+        // Adding a learner waits for a connection, so do it last to avoid delaying the other steps.
         steps.sort_by_key(|step| matches!(step, MembershipStep::AddLearner(_)));
         steps
     }
@@ -196,7 +197,8 @@ impl MembershipView {
         let is_staying = |one: &&Member| {
             self.record(one.raft_id).is_some_and(|record| record.seat.demotion.is_none())
         };
-        // Two managers that are both being demoted would pass leadership back and forth.
+        // The leader needs a successor that is not being demoted. Otherwise, two demoted managers
+        // would pass leadership back and forth.
         let has_successor = others.iter().any(|one| is_staying(one) && self.is_useful(one));
         if voter.raft_id == self.leader && !has_successor {
             return self.named(others.into_iter().filter(is_staying)).or(Some(Obstacle::OnlyVoter));
@@ -204,7 +206,8 @@ impl MembershipView {
         self.quorum_obstacle(&others)
     }
 
-    /// Returns why these voters could not commit an entry right now.
+    /// Returns the reason that these voters could not commit an entry right now, or `None` if they
+    /// could.
     fn quorum_obstacle(&self, voters: &[&Member]) -> Option<Obstacle> {
         let (useful, missing): (Vec<&Member>, Vec<_>) =
             voters.iter().partition(|one| self.is_useful(one));

@@ -23,9 +23,10 @@ pub struct PeerSet {
     logged: MemberList,
     /// The membership in the join response. It applies until the log catches up with it.
     joined: MemberList,
-    /// The memberships that peers have offered to this manager as a learner, by author.
+    /// The memberships that peers sent to this manager while it was a learner, keyed by the
+    /// sender's Raft ID.
     offers: BTreeMap<u64, MemberList>,
-    /// The known members, plus the members and keys from credible offers.
+    /// The known members, plus any members and keys that trusted peers added through `offer`.
     members: Vec<ListedManager>,
     /// For each peer, the Raft IDs whose removal it reported.
     removals: BTreeMap<u64, BTreeSet<u64>>,
@@ -49,9 +50,10 @@ impl PeerSet {
         self.merge_offers();
     }
 
-    /// Records a peer's membership, so that a learner can follow a leader that it does not know
-    /// yet. Voters always know each other. The author may be a removed manager, so an offer only
-    /// adds keys, and only while its author is a known member that is not shunned.
+    /// Records the membership that a peer sent, so that a learner can follow a leader that it does
+    /// not know yet. Voters do not need this, because they always know each other. The sender may
+    /// be a removed manager, so its list can only add members and keys, and counts only while the
+    /// sender is a known member that no peer reports as removed.
     pub fn offer(&mut self, author: u64, list: MemberList) {
         self.offers.insert(author, list);
         self.merge_offers();
@@ -63,12 +65,13 @@ impl PeerSet {
         self.merge_offers();
     }
 
-    /// Returns all members, including this manager and shunned peers.
+    /// Returns all members, including this manager and peers that are reported as removed.
     pub fn members(&self) -> &[ListedManager] {
         &self.members
     }
 
-    /// Returns the membership without any peer's offers. Only reports from its members count.
+    /// Returns the membership from the log or the join response, without anything added through
+    /// `offer`. Only reports from these members are trusted.
     pub fn known(&self) -> &MemberList {
         let is_ahead = self.logged.members.is_empty() || self.joined.index > self.logged.index;
         if is_ahead { &self.joined } else { &self.logged }
@@ -96,19 +99,19 @@ impl PeerSet {
     /// Returns the member that may use this key.
     pub fn accepted(&self, key: KeyPin) -> Option<&ListedManager> {
         let member = self.members().iter().find(|member| member.keys.contains(&key))?;
-        (!self.is_shunned(member.raft_id)).then_some(member)
+        (!self.is_reported_removed(member.raft_id)).then_some(member)
     }
 
-    /// Returns whether a member is rejected because a peer reports its removal. If two accuse each
-    /// other, both are rejected, since removed managers may lie and may outnumber the up-to-date
-    /// ones that respond.
-    pub fn is_shunned(&self, raft_id: u64) -> bool {
+    /// Returns whether a member is rejected because a peer reports its removal. If two members
+    /// report each other's removal, both are rejected. A vote would be unsafe, because removed
+    /// managers may lie and may outnumber the honest ones that respond.
+    pub fn is_reported_removed(&self, raft_id: u64) -> bool {
         self.accusers(raft_id).next().is_some()
     }
 
     /// Returns whether to trust a peer's reports about this manager.
     pub fn is_credible(&self, raft_id: u64) -> bool {
-        self.is_known(raft_id) && !self.is_shunned(raft_id)
+        self.is_known(raft_id) && !self.is_reported_removed(raft_id)
     }
 
     /// Returns the addresses of two members that each report the other's removal. One of them is
@@ -135,14 +138,15 @@ impl PeerSet {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts that a peer reports")]
 pub struct ProbeReply {
     pub addr: String,
-    /// The Raft ID of the peer, if it proved a known key or a successor of one.
+    /// The Raft ID of the peer, if it authenticated with a known key or a successor of one.
     pub peer: Option<u64>,
-    /// Whether its cluster was recovered without this manager.
+    /// Whether the peer's cluster was recovered without this manager.
     pub has_later_epoch: bool,
     pub has_leader: bool,
-    /// Whether it has applied the removal of this manager.
+    /// Whether the peer has applied the removal of this manager.
     pub reports_removal: bool,
-    /// Whether it has no record of this node either, so that the node cannot become a worker.
+    /// Whether the peer reports that this node's record was deleted too. In that case, the node
+    /// cannot continue as a worker.
     pub reports_deletion: bool,
 }
 
@@ -164,7 +168,8 @@ pub enum Exclusion {
     Removed(String),
 }
 
-/// Returns the most serious report among these replies.
+/// Returns the most serious report of this manager's exclusion, if any. A newer cluster outranks a
+/// removal.
 pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
     let reports = replies.iter().filter(|reply| reply.has_later_epoch || reply.reports_removal);
     let reply = reports.max_by_key(|reply| reply.has_later_epoch)?;
@@ -173,14 +178,16 @@ pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
 }
 
 /// Returns whether a manager may erase its copy of the store and continue as a worker. One peer's
-/// report is not enough, because that peer may itself have been removed. It must be backed either
-/// by the manager's own log, or by a majority of `other_voters` that is at least two.
+/// report is not enough, because that peer may itself have been removed. Either the manager's own
+/// log must confirm the report, or at least two peers that form a majority of `other_voters` must
+/// agree.
 pub fn is_removal_certain(
     replies: &[ProbeReply],
     has_own_evidence: bool,
     other_voters: usize,
 ) -> bool {
-    // A deleted node keeps its data, and tells the operator that it was removed.
+    // Ignore replies that also report this node as deleted. A deleted node cannot continue as a
+    // worker, so it keeps its data and tells the operator that it was removed.
     let reports = replies.iter().filter(|reply| reply.reports_removal && !reply.reports_deletion);
     let witnesses = reports.filter_map(|reply| reply.peer).collect::<BTreeSet<_>>().len();
     witnesses >= 1 && has_own_evidence || witnesses >= 2 && has_majority(witnesses, other_voters)

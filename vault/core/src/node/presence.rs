@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::id::{NodeId, ObjectId};
 use crate::limits::{
-    SESSIONS_BEGUN_MAX, SESSIONS_WINDOW, WORKER_BEAT, WORKER_BEAT_SPREAD,
+    SESSIONS_OPENED_MAX, SESSIONS_WINDOW, WORKER_BEAT, WORKER_BEAT_SPREAD,
     WORKER_BEATS_MISSED_AT_FIRST, WORKER_BEATS_MISSED_MAX,
 };
 use crate::node::NodeStatus;
@@ -53,7 +53,7 @@ impl Presence {
         let before = self.heard.get(&id);
         let recent = before.filter(|one| now.saturating_sub(one.since) < SESSIONS_WINDOW);
         let (begun, since) = recent.map_or((0, now), |one| (one.begun, one.since));
-        if begun >= SESSIONS_BEGUN_MAX {
+        if begun >= SESSIONS_OPENED_MAX {
             return Err(SessionsTooMany { id });
         }
         self.heard.insert(
@@ -72,8 +72,8 @@ impl Presence {
         })
     }
 
-    /// Records that a node is a Raft member, and so has no session. After a demotion, it gets the
-    /// usual time to open one before it counts as down.
+    /// Records that a node is a Raft member, which means that it has no worker session. If the node
+    /// is later demoted, it gets the usual time to open a session before it counts as down.
     pub fn see_member(&mut self, id: NodeId, now: Duration) {
         self.heard.remove(&id);
         self.members.insert(id, now);

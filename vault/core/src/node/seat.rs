@@ -8,7 +8,8 @@ use crate::node::key_pin::KeyPin;
 /// The peer keys of a manager and the progress of its demotion. Empty for a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seat {
-    /// The key that the manager uses on the peer link. `None` until the node is admitted.
+    /// The key that the manager uses for connections to other managers. `None` until the node is
+    /// admitted.
     pub peer_key: Option<KeyPin>,
     /// The key that replaces `peer_key` once every voter knows it.
     pub next_key: Option<KeyPin>,
@@ -26,12 +27,12 @@ pub struct Seat {
 pub enum Demotion {
     /// An operator requested the demotion. A promotion cancels it.
     Requested,
-    /// The leader is changing the membership, so it can no longer be canceled.
+    /// The leader is changing the membership, so the demotion can no longer be canceled.
     Started,
 }
 
-/// A change to a seat. Each names the state it expects, so that a delayed duplicate is refused:
-/// applying an outdated key change would lock a voter out.
+/// A change to a seat. Each change names the state that it expects, so that a delayed duplicate is
+/// rejected. Applying an outdated key change would lock a voter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatChange {
     /// Sets the first peer key, or replaces the key from a failed join attempt.

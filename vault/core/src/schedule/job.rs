@@ -1,5 +1,6 @@
 //! Job scheduling. Each slot runs until a task completes or no retries are left. Finished tasks are
-//! the only record of this, so a slot's last task is kept for as long as the job exists.
+//! the only record of a slot's outcome, so a slot's last task is kept for as long as the job
+//! exists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,7 +68,8 @@ impl JobProgress {
             let runs = tasks
                 .iter()
                 .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
-            // A node that accepts no new tasks still counts if it has a running or finished task.
+            // In a global job, a node that accepts no new tasks still counts toward the total if it
+            // has a running or finished task.
             let is_beside = node.is_some_and(|node| !takes(node))
                 && (runs || [Stage::Completed, Stage::Failed].contains(&stage));
             for (count, counts) in [

@@ -164,8 +164,8 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
         *count = count.saturating_add(1);
     }
     if is_taken {
-        // A global service's task cannot move to another node, so it waits for its own node's
-        // engine.
+        // A global service can use at least one node, so report only the nodes whose engine is not
+        // responding. Their tasks cannot move to another node.
         counts.retain(|why, _| *why == Obstacle::SilentEngine);
         unconfirmed = None;
     }
@@ -175,8 +175,9 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
         !task.status.state.has_ended() && (!is_beside || task.spec_index == service.spec_index)
     });
     let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
-    // The service's own tasks may be using up the resources, and tasks that are already running do
-    // not need the engine.
+    // Report nothing if the service has all its tasks and the obstacle affects only new ones. Its
+    // own tasks may be what is using up the resources, and running tasks do not need a responsive
+    // engine.
     if counts.is_empty() || has_all && counts.keys().any(|why| why.is_for_next_task()) {
         return None;
     }
@@ -217,12 +218,12 @@ impl Load {
     }
 }
 
-/// Chooses the node for the next task. Each preference in turn narrows the candidates to the group
-/// with the fewest of the service's tasks. The node with the fewest of those tasks then wins, with
-/// total load as the tie-breaker.
+/// Chooses the node for the next task. Each placement preference in turn narrows the candidates to
+/// the group of nodes that runs the fewest of the service's tasks. Within that group, the node with
+/// the fewest of those tasks is chosen, with total load as the tie-breaker.
 ///
-/// If the tasks read secrets, a node's unconfirmed self-reported group is ignored, and the node
-/// competes in every group.
+/// If the tasks read secrets, unconfirmed engine labels are ignored, so that a node cannot attract
+/// secrets by choosing its own group. Such a node is a candidate in every group.
 pub(super) fn choose(
     nodes: &[&Arc<Node>],
     service: &ServiceSpec,

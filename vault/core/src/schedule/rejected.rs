@@ -1,5 +1,5 @@
-//! Handles tasks that their nodes rejected. The next attempt goes to another node if one fits, or
-//! else to the same node, and the delay grows each time.
+//! Handles tasks that their nodes rejected. The next attempt goes to another node if a suitable one
+//! exists, or else to the same node. The delay grows with each attempt.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

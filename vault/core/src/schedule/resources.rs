@@ -1,5 +1,5 @@
 //! Tracks the CPU, memory and host ports that containers reserve. A node accepts no more containers
-//! if it lacks these or its engine is not responding.
+//! if it runs out of these resources or its engine is not responding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,8 +59,8 @@ impl Reservations {
         share.ports.extend(ports(claim));
     }
 
-    /// Returns what a node lacks to run another such task. A node that never reported its capacity
-    /// is assumed to have enough.
+    /// Returns the resource that a node lacks to run another task with this spec, if any. A node
+    /// that never reported its capacity is assumed to have enough.
     pub(super) fn lack(&self, node: &Node, task: &TaskSpec) -> Option<Shortage> {
         if task.image.is_some() && node.machine.engine_silent_since.is_some() {
             return Some(Shortage::Engine);

@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NextAttempt {
     pub(super) due: Timestamp,
-    /// Attempts are counted only if there is a limit.
+    /// The attempt number. It stays 0 unless the restart policy limits the number of attempts.
     pub(super) attempt: u32,
 }
 

@@ -129,7 +129,8 @@ impl<'a> Rollout<'a> {
                 found.failures = found.failures.saturating_add(1);
                 found.last_failure = Some(task.id);
             }
-            // If a slot has a task that should keep running, its exited tasks are irrelevant.
+            // Judge the slot by its newest task that should keep running. Use an exited or stopping
+            // task only if there is no such task.
             let newest = slot.staying().last().or_else(|| slot.tasks.last().copied());
             let Some(newest) = newest else { continue };
             if slot.staying().any(|task| self.is_old(task)) {

@@ -324,7 +324,7 @@ fn failures_are_kept_until_a_task_is_stable() {
 }
 
 #[test]
-fn removed_services_tasks_are_stopped_then_deleted() {
+fn tasks_of_removed_services_are_stopped_then_deleted() {
     let mut bench = Bench::with_replicas(2);
     bench.settle(0);
     let tasks = bench.live();
@@ -339,7 +339,7 @@ fn removed_services_tasks_are_stopped_then_deleted() {
 }
 
 #[test]
-fn task_state_ignores_regressions_and_other_nodes() {
+fn outdated_reports_and_reports_from_other_nodes_are_ignored() {
     let mut bench = Bench::with_replicas(1);
     bench.settle(0);
     let task = bench.live()[0];
@@ -371,10 +371,10 @@ fn plan_size_is_bounded() {
     assert_eq!(bench.plan(0).changes.len(), TASK_CHANGES_MAX);
 }
 
-/// The tasks' restart delays also expire at the same instant.
+/// All tasks fail at the same instant, so their restart delays also expire together.
 // Case 54.
 #[test]
-fn mass_failure_is_replaced_in_full_batches() {
+fn many_failed_tasks_are_replaced_in_full_batches() {
     let commands = 5;
     let mut bench = Bench::with_replicas(u64::try_from(commands * TASK_CHANGES_MAX).unwrap());
     bench.settle(0);
@@ -433,7 +433,7 @@ fn tasks_run_only_on_matching_platforms() {
 }
 
 #[test]
-fn network_right_is_needed_to_join_not_to_stay() {
+fn network_permission_is_needed_to_join_or_change_aliases() {
     let in_shop = |alias: &str, command: &str| {
         Box::new(with(image(), |task| {
             let shop = Attachment::parse("shop_default".to_owned(), vec![alias.to_owned()]);

@@ -33,7 +33,7 @@ pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
         if slots.iter().any(|slot| slot.is_crashing(now)) {
             found.crashing.push(service.spec.name.to_string());
         } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now))
-            && !is_taking_turns(state, service)
+            && !is_job_with_queued_slots(state, service)
         {
             found.short.push(service.spec.name.to_string());
         }
@@ -45,14 +45,14 @@ pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
 
 /// Returns whether the service is a job that could start another task. If so, its empty slots are
 /// just waiting their turn.
-fn is_taking_turns(state: &State, service: &Service) -> bool {
+fn is_job_with_queued_slots(state: &State, service: &Service) -> bool {
     service.spec.is_job() && obstacle(state, service).is_none()
 }
 
 /// A slot in which a task should be running.
 struct DesiredSlot<'a> {
     service: &'a Service,
-    /// The time since which the slot is known to have been required.
+    /// The earliest time at which the slot is known to have needed a task.
     since: Timestamp,
     /// The slot's tasks, oldest first.
     tasks: Vec<&'a Task>,

@@ -1,4 +1,5 @@
-//! Canaries: new versions that a few tasks try first. `rollout` decides how they end.
+//! Canaries: new versions that a few tasks try first. The `rollout` module decides whether they
+//! pass or fail.
 
 use crate::id::ObjectId;
 use crate::secret::Class;
@@ -17,8 +18,8 @@ pub struct Decision {
 /// The reason why a canary failed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Failure {
-    /// The name of the service that failed, or empty. The reason is only shown to callers who may
-    /// read this service.
+    /// The name of the service that failed, or empty if no service caused the failure. The reason
+    /// is only shown to callers who may read this service.
     pub service: String,
     pub reason: String,
 }
@@ -32,13 +33,13 @@ pub struct CanaryOutcome {
     pub result: CanaryResult,
 }
 
-/// The ways in which a canary ends.
+/// The possible results of a canary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CanaryResult {
     /// The version became current.
     Passed,
     Failed(Failure),
-    /// An operator rolled it back, or rotated again.
+    /// An operator rolled the canary back, or started another rotation.
     Aborted,
 }
 

@@ -41,7 +41,9 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<
             let (mut verdict, monitor_ns) =
                 trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut firsts);
             if let Some(author) = state.revoked_canary_author(class, object, now) {
-                let reason = format!("{author} started it but may no longer change this {class}");
+                let reason = format!(
+                    "{author} started the canary but is no longer allowed to change this {class}"
+                );
                 verdict = Verdict::Failed(Failure { service: String::new(), reason });
             }
             let since = known.0.remove(&key).unwrap_or(now);
@@ -75,13 +77,15 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<
     decisions.collect()
 }
 
-/// Fails a rotation of several objects once an operator has rolled one of them back.
+/// Returns the verdict for a rotation of several objects after an operator has rolled one of them
+/// back.
 fn aborted_sibling() -> Verdict {
-    let reason = "another object of the same rotation was rolled back".to_owned();
+    let reason = "another object in the same rotation was rolled back".to_owned();
     Verdict::Failed(Failure { service: String::new(), reason })
 }
 
-/// Returns the objects whose current version reaches running tasks of this specification.
+/// Returns the secrets and configs whose new versions are delivered to running tasks with this
+/// spec.
 fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
     let current = VersionRef::Label(VersionLabel::current());
     let grants = task.grants.iter().filter(|_| matches!(task.follow, Follow::Live(_)));
@@ -90,8 +94,9 @@ fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
         .map(|grant| grant.object)
 }
 
-/// Returns the services that take part in each object's canary, each with the indexes of its specs
-/// that follow the object. Takes a single pass regardless of the number of canaries.
+/// Returns the services that take part in each object's canary. Each service comes with the indexes
+/// of its specs that receive live updates of the object. This makes one pass over the services,
+/// regardless of the number of canaries.
 fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for service in state.services().iter().filter(|service| !service.spec.is_job()) {
@@ -145,7 +150,7 @@ impl Trial<'_> {
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
             let is_first =
                 if task.slot > 0 { slots.contains(&task.slot) } else { first.contains(&task.node) };
-            // Skip a task that is shutting down, since a replacement will run somewhere.
+            // Skip a task that is shutting down, because its replacement will be judged instead.
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
             is_first && !is_leaving && specs.contains(&task.spec_index)
         });

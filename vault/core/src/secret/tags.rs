@@ -122,7 +122,6 @@ impl Tags {
         *self = self.pairs().chain([(label, number)]).collect();
     }
 
-    /// Removes a label.
     pub fn remove(&mut self, label: &VersionLabel) {
         *self = self.pairs().filter(|(known, _)| known != label).collect();
     }
@@ -145,12 +144,10 @@ impl Tags {
         before.iter().map(pair).chain(current).chain(after.iter().map(pair))
     }
 
-    /// Returns the number of labels.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Returns whether there are no labels.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

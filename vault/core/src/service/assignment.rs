@@ -23,15 +23,16 @@ pub struct ValueKey {
 pub struct Assignment {
     /// The task's spec, or `None` if the task has exited or the spec is no longer known.
     pub spec: Option<Arc<TaskSpec>>,
-    /// `None` if the manager's message did not include the facts.
+    /// Metadata about the task and its service, or `None` if the manager did not send it.
     pub facts: Option<Arc<Facts>>,
     pub desired: TaskState,
     /// The last state that the node reported for the task.
     pub reached: TaskState,
-    /// The version that the task should have for each grant. `None` if there is no such version, or
-    /// if the task keeps the one it has.
+    /// The version that the task should have for each grant. An entry is `None` if the version does
+    /// not exist, or if the task keeps its existing version.
     pub versions: Vec<Option<u32>>,
-    /// The latest change to the granted objects that this assignment reflects.
+    /// The log index of the latest change to the granted secrets and configs that this assignment
+    /// includes.
     pub seen: u64,
 }
 

@@ -15,13 +15,13 @@ pub enum ChangeError {
     #[error("a job cannot become a long-running service: remove the job and create a new service")]
     EndlessJob,
     #[error(
-        "the label coffer.volume is reserved for volumes, which run no program of their own: use 'coffer volume create', 'update' or 'rm'"
+        "the label coffer.volume is reserved for volumes and cannot be used on services: use 'coffer volume create', 'update' or 'rm'"
     )]
     VolumeLabel,
 }
 
-/// Rejects turning a job into a long-running service. A client that does not support jobs requests
-/// this implicitly with every update.
+/// Rejects turning a job into a long-running service. A client that does not know about jobs would
+/// otherwise do this by accident with every update.
 pub fn refuse_endless_job(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
     if known.spec.is_job() && !wanted.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
 }

@@ -70,12 +70,12 @@ pub enum Source {
 /// An engine-managed volume, which the engine creates if it does not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
-    /// Empty for an anonymous volume, which is removed with the container.
+    /// The volume's name. Empty for an anonymous volume, which is removed with the container.
     pub name: String,
     /// Starts the volume empty instead of copying the image's contents into it.
     pub skips_copy: bool,
     pub labels: Labels,
-    /// Empty for the engine's default driver.
+    /// The volume driver, or empty for the engine's default.
     pub driver: String,
     pub options: BTreeMap<String, String>,
 }
@@ -154,7 +154,7 @@ pub struct Ulimit {
     pub hard: i64,
 }
 
-/// An error from validating container options.
+/// The reason that a container's options are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContainerError {
     #[error("too many {what} for a container: {count}, the limit is {CONTAINER_ENTRIES_MAX}")]
@@ -219,7 +219,7 @@ fn resolve_var_run(path: &str) -> String {
     }
 }
 
-/// The ulimits that keep a task from getting a higher priority than the daemon or pinning the
+/// The ulimits that only root may set. Raising them lets a task outrank the daemon or lock the
 /// node's memory.
 const HOST_ULIMITS: [&str; 3] = ["rtprio", "nice", "memlock"];
 
@@ -408,8 +408,9 @@ impl ContainerOptions {
             }
             let place = resolve_var_run(target);
             let is_over = RESERVED_DIRS.iter().any(|own| is_in(own, &place));
-            // Engines mount paths with fewer components first, so a new /run only ends up
-            // underneath the task's own files if it is spelled exactly this way.
+            // Allow a tmpfs at exactly `/run`. Engines mount shorter paths first, so the secrets
+            // and configs are mounted on top of it. `/var/run` could be mounted later and hide
+            // them.
             let is_beneath = target == "/run" && matches!(mount.source, Source::Tmpfs { .. });
             if !is_beneath && (is_over || is_reserved(target)) {
                 return Err(ContainerError::Taken(mount.target.clone()));

@@ -28,7 +28,7 @@ pub struct ImageRef(Box<str>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageUser(Box<str>);
 
-/// An error from parsing an image reference or container user.
+/// The reason that an image reference or container user is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
     /// Swarm's message, followed by a hint on how to run a command.

@@ -11,7 +11,7 @@ const TAG_FIELDS: [&str; 3] = ["{{.Name}}", "{{.ID}}", "{{.FullID}}"];
 /// An engine log driver and its options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogDriver {
-    /// Empty for the engine's default driver.
+    /// The driver's name, or empty for the engine's default.
     pub name: String,
     pub options: BTreeMap<String, String>,
 }

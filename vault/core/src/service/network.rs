@@ -3,8 +3,8 @@
 
 use crate::limits::NETWORK_NAME_BYTES_MAX;
 
-/// On an engine bridge, this label names the node that created it. On a config, it names the
-/// network that the config represents.
+/// The label that marks Coffer's networks. On an engine's bridge network, its value is the node
+/// that created the bridge. On a config, its value is the network that the config represents.
 pub const NETWORK_LABEL: &str = "coffer.network";
 
 /// The hint for services that need to reach each other across nodes.
@@ -13,7 +13,8 @@ pub const ACROSS_NODES: &str = "place them on one node with a constraint, or kee
 /// The networks that are built into every engine.
 const PREDEFINED: [&str; 4] = ["bridge", "default", "host", "none"];
 
-/// An engine treats a name with this many hexadecimal digits as an ID first.
+/// The number of hexadecimal digits in a network ID. The engine would look up a name of this form
+/// as an ID first.
 const ID_DIGITS: usize = 64;
 
 /// A service's attachment to a network.
@@ -24,7 +25,7 @@ pub struct Attachment {
     pub aliases: Vec<String>,
 }
 
-/// An error from validating a network attachment.
+/// The reason that a network attachment is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
     #[error(

@@ -20,7 +20,7 @@ pub enum Attribute {
     EngineLabel(Box<str>),
 }
 
-/// An error from parsing a placement rule.
+/// The reason that a constraint, preference or platform is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     #[error(

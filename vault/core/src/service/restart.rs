@@ -7,7 +7,7 @@ use crate::service::task::TaskState;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RestartCondition {
     Never,
-    /// After any unsuccessful exit.
+    /// Restart the task only if it exited unsuccessfully.
     OnFailure,
     #[default]
     Always,

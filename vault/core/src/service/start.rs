@@ -75,8 +75,8 @@ impl ContainerOptions {
     }
 }
 
-/// Returns whether the options are meant to let the task listen on a port. Commands do that
-/// differently.
+/// Returns whether the options publish a port or add `NET_BIND_SERVICE`. Commands need neither,
+/// because they listen directly on the node's ports.
 fn wants_ports(options: &ContainerOptions) -> bool {
     let binds = |capability: &String| capability.ends_with("NET_BIND_SERVICE");
     !options.ports.is_empty() || options.privileges.added.iter().any(binds)

@@ -10,17 +10,18 @@ use crate::time::Timestamp;
 /// A Docker container ID is 256 bits, written in hexadecimal.
 const CONTAINER_ID_BYTES: usize = 64;
 
-/// Metadata that a task may know about itself and that its node uses to describe it.
+/// Metadata about a task and its service. The node uses it to render templates and to describe the
+/// task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub service: ServiceId,
     /// The service's name, or its ID if the service has been removed.
     pub service_name: String,
     pub labels: Labels,
-    /// Starts at 1. Tasks of a global service use 0.
+    /// The task's slot number, starting at 1. Tasks of a global service use 0.
     pub slot: u64,
-    /// The name prefix whose share of the node the task counts against. Empty if no binding covers
-    /// its service.
+    /// The name prefix of the team that owns the service. The task counts against this team's share
+    /// of the node's resources. Empty if no binding covers the service.
     pub team: String,
 }
 
@@ -114,7 +115,7 @@ pub struct TaskStatus {
     pub error: String,
     /// The command's exit code, if it has exited.
     pub exit_code: Option<i32>,
-    /// Set once the container exists. A later report that omits it leaves it unchanged.
+    /// The task's container, once it exists. If a later report omits it, the stored value is kept.
     pub container: Option<Arc<ContainerStatus>>,
 }
 
@@ -127,8 +128,8 @@ pub struct ContainerStatus {
 }
 
 impl ContainerStatus {
-    /// Reduces a node's report to what is plausible for a container with these ports. This matters
-    /// because the result is stored and printed to terminals.
+    /// Validates a node's report, because it will be stored and printed to terminals. Drops ports
+    /// that were not requested, and returns `None` if the container ID is malformed.
     pub(crate) fn sanitized(&self, asked: &[Port]) -> Option<Self> {
         let is_id = self.id.len() == CONTAINER_ID_BYTES
             && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -168,7 +169,7 @@ pub struct Task {
     /// The log index at which the task was created. Newer tasks in a slot have higher indexes.
     pub created_index: u64,
     pub created_at: Timestamp,
-    /// Starts at 1.
+    /// The task's slot number, starting at 1. Tasks of a global service use 0.
     pub slot: u64,
     pub node: NodeId,
     /// Identifies the spec that the task runs: the value of `Service::spec_index` when it was
@@ -185,11 +186,12 @@ pub struct Task {
     /// When the task was first asked to stop.
     pub stopping_since: Option<Timestamp>,
     pub claim: Option<Arc<Claim>>,
-    /// The versions that the node last reported, or the assigned versions until it reports. Sorted
-    /// and unique, and empty once the task has exited.
+    /// The secret and config versions that the task holds, as last reported by its node. Until the
+    /// first report, these are the assigned versions. Sorted and unique, and empty once the task
+    /// has exited.
     pub held: Vec<HeldVersion>,
-    /// The latest value change that the node had seen when it reported `held`. Later changes may be
-    /// in transit or already delivered.
+    /// The log index of the latest secret or config change that the node had seen when it reported
+    /// `held`. Later changes may be in transit or already delivered.
     pub seen: u64,
 }
 

@@ -27,7 +27,7 @@ pub struct Grant {
     /// The file's owner. Defaults to the task's user.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// Permission bits only.
+    /// The file's mode, which may contain only permission bits.
     pub mode: u32,
     pub purpose: Purpose,
     /// An environment variable through which the command also receives the value.
@@ -58,14 +58,16 @@ pub enum Purpose {
     Registry,
 }
 
-/// Only permission bits are allowed, so a file cannot be setuid or setgid.
+/// The highest allowed file mode. It covers only the permission bits, so a file cannot be setuid or
+/// setgid.
 const MODE_MAX: u32 = 0o777;
 
 /// The unparsed file options of a grant. An empty string means unset.
 #[derive(Clone, Copy, Debug)]
 pub struct RawFileOptions<'a> {
     pub target: &'a str,
-    /// A numeric ID, because a name could map to a different user on each node.
+    /// The owner's user ID. It must be numeric, because a name could map to a different user on
+    /// each node.
     pub uid: &'a str,
     pub gid: &'a str,
     pub mode: u32,
@@ -73,7 +75,7 @@ pub struct RawFileOptions<'a> {
     pub version: &'a str,
 }
 
-/// An error from validating a grant.
+/// The reason that a grant is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantError {
     #[error("malformed secret reference: {0}")]
@@ -156,9 +158,9 @@ pub struct TaskSpec {
     /// Environment entries, as `KEY=value`.
     pub env: Vec<String>,
     pub workdir: Workdir,
-    /// If unset, the task gets a dedicated user.
+    /// The host user that a command runs as. If unset, the task gets a dedicated user.
     pub user: Option<RunAs>,
-    /// Defaults to the node's hostname.
+    /// The task's hostname. Defaults to the node's hostname.
     pub hostname: Option<Hostname>,
     pub grants: Vec<Grant>,
     pub stop: Stop,
@@ -183,7 +185,7 @@ pub enum Follow {
     Pinned,
 }
 
-/// The variants of `Follow`, without the signal.
+/// The value of `--secret-update`. It has the same variants as `Follow`, but without the signal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SecretUpdate {
     #[default]
@@ -252,7 +254,7 @@ impl Default for Stop {
     }
 }
 
-/// An error from validating a task spec.
+/// The reason that a task spec is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskSpecError {
     #[error(

@@ -5,14 +5,16 @@ use std::collections::BTreeSet;
 use super::{Follow, Grant, TaskSpec};
 use crate::name::{SecretName, VariableName};
 
-/// An error from granting a secret as an environment variable.
+/// The reason that a secret cannot be passed in an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VariableError {
     #[error(
         "only commands can receive a secret in their environment: remove env={variable} and have the container read {path}"
     )]
     Image { path: String, variable: VariableName },
-    #[error("cannot put {name} in the environment: only secrets that the task reads are supported")]
+    #[error(
+        "cannot put {name} in the environment: configs and registry credentials cannot be passed as variables"
+    )]
     NoSecret { name: SecretName },
     #[error(
         "the environment variable {0} is set twice, at least once from a secret: remove one of them"

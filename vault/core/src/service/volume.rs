@@ -14,10 +14,11 @@ use crate::service::{ChangeError, ServiceSpec, TaskSpec};
 /// Marks a service that exists only to be a volume.
 pub const VOLUME_LABEL: &str = "coffer.volume";
 
-/// The command of a volume's tasks, which only have to exist.
+/// The command that a volume's tasks run. It does nothing, because the tasks exist only to hold the
+/// secrets.
 pub const VOLUME_COMMAND: [&str; 2] = ["sleep", "infinity"];
 
-/// The blind spot text for a truncated report.
+/// The value of `VolumeReport::blind_spot` when the report was truncated.
 const TOO_MANY: &str = "it has more containers and units than it can report";
 
 /// A node's report of its volume consumers, including any gaps in what it can see.
@@ -25,9 +26,10 @@ const TOO_MANY: &str = "it has more containers and units than it can report";
 pub struct VolumeReport {
     /// Whether the node serves volumes to a Docker Engine.
     pub serves_docker: bool,
-    /// Set if tasks get files in memory, whose opens are not recorded.
+    /// Whether tasks get their secrets as in-memory files, in which case file opens are not
+    /// audited.
     pub tasks_unaudited: bool,
-    /// Set if opens through volumes cannot be recorded.
+    /// Whether the node is unable to audit file opens in volumes.
     pub volumes_unaudited: bool,
     /// The reason why consumers may be missing or out of date. Usually empty.
     pub blind_spot: String,
@@ -81,7 +83,8 @@ pub enum Restart {
     Wanted,
     /// It is this node's turn. Only the managers set this.
     Granted,
-    /// A restart with the shown versions failed, so no other node gets a turn.
+    /// Restarting a consumer with the volume's current versions failed, so the rolling restart is
+    /// paused on all nodes.
     Failed(String),
 }
 
@@ -124,14 +127,14 @@ pub fn refuse_false_volume(
 }
 
 impl VolumeUse {
-    /// Returns whether the files or a consumer have a version of this object.
+    /// Returns whether the volume's files or any of its consumers hold a version of this object.
     pub fn has(&self, object: ObjectId) -> bool {
         let consumed = self.consumers.iter().flat_map(|consumer| &consumer.held);
         self.shown.iter().chain(consumed).any(|held| held.object == object)
     }
 
-    /// Returns whether the files had a different version of this object when the node last
-    /// reported.
+    /// Returns whether the volume's files held a different version of this object when the node
+    /// last reported.
     pub(crate) fn predates(&self, held: HeldVersion) -> bool {
         self.shown.iter().any(|shown| shown.object == held.object) && !self.shown.contains(&held)
     }
@@ -143,7 +146,8 @@ impl VolumeReport {
         self.volumes.iter().find(|one| one.volume == name)
     }
 
-    /// Returns the blind spot if it could hide a consumer of a volume selected by `matters`.
+    /// Returns the reason that the report may be incomplete, if this could affect a volume for
+    /// which `matters` returns true.
     pub fn blind_spot_for(&self, matters: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
         // Every volume that is mounted or loaded is listed, unless the report was truncated.
         let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(matters);

@@ -1,4 +1,5 @@
-//! Applies audit actions, which set the signing key and publish the heads of the managers' chains.
+//! Applies audit actions, which set the audit signing key and publish the head of each manager's
+//! audit hash chain.
 
 use std::sync::Arc;
 

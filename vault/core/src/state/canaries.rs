@@ -1,4 +1,4 @@
-//! Ends canaries, remembers their outcomes, and rolls objects back.
+//! Ends canaries, records their outcomes, and plans rollbacks of secrets and configs.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ impl State {
         self.canary_outcomes.get(&id).map(AsRef::as_ref)
     }
 
-    /// Returns the outcomes of all objects' last canaries.
+    /// Returns the outcome of the last canary for each object that has had one.
     pub fn canary_outcomes(&self) -> impl Iterator<Item = (ObjectId, &CanaryOutcome)> {
         self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
     }
@@ -32,8 +32,9 @@ impl State {
         self.canary_authors.iter().map(|(id, author)| (*id, author))
     }
 
-    /// Returns the canaries that an action starts, each with the subject that authorizes it. That
-    /// is either the caller's identity or a group that the caller only has through its login.
+    /// Returns the canaries that an action starts, each with the subject whose rights allow it. The
+    /// subject is either the caller's identity or a group that the caller belongs to only through
+    /// its current login.
     pub(super) fn canaries_started(
         &self,
         rights: &Rights,
@@ -71,7 +72,8 @@ impl State {
         self.policy.rights_of_subject(who, now).may(Verb::Write, class, object.name.as_str())
     }
 
-    /// Returns the last canary if it tried the newest version and that version was rolled back.
+    /// Returns the outcome of the object's last canary, but only if that canary tested the newest
+    /// version and the version was rolled back.
     pub(super) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
         self.canary_outcome(object.id).filter(|last| {
             last.result != CanaryResult::Passed
@@ -80,7 +82,8 @@ impl State {
         })
     }
 
-    /// Applies the leader's decision, unless an operator has already ended one of the canaries.
+    /// Ends canaries with the result that the leader decided on. Does nothing if an operator has
+    /// already ended one of them.
     pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
         let Decision { class, targets, failure } = decision;
         let end = |(id, version): (ObjectId, u32)| {
@@ -97,8 +100,9 @@ impl State {
         Outcome::Done
     }
 
-    /// Records the outcome if a change ends a canary, and returns it for the event. `otherwise` is
-    /// the result unless the tried version has become current.
+    /// If the change from `before` to `after` ends a canary, records the canary's outcome and
+    /// returns it as the list of changes for an event. The result is `Passed` if the canary version
+    /// has become current, and `otherwise` if not.
     pub(super) fn note_canary_end(
         &mut self,
         stamp: &Stamp,
@@ -119,7 +123,8 @@ impl State {
 
     /// Decides whether a rollback aborts a canary or returns to the previous version.
     ///
-    /// The rollback is rejected if the operator most likely intends one that has already happened.
+    /// If the object was already rolled back, the request is rejected, because the operator most
+    /// likely did not intend a second rollback.
     pub(super) fn plan_rollback(
         &self,
         class: Class,

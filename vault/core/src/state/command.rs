@@ -33,7 +33,7 @@ pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 /// A log entry: an action, the time at which the leader accepted it, and the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The leader's clock. `State::apply` keeps the cluster's time from going backward.
+    /// The time on the leader's clock. `State::apply` keeps the cluster's time from going backward.
     pub at: Timestamp,
     /// Set if the client asked for retries to be deduplicated.
     pub request: Option<RequestId>,
@@ -54,7 +54,8 @@ pub struct Actor {
     pub node: Option<NodeId>,
     /// The holder of the client certificate, for a remote call.
     pub client: Option<Arc<Holder>>,
-    /// The kind of caller, as determined by that manager. An unknown caller is not root.
+    /// The kind of caller, as determined by the manager that received the call. `None` is never
+    /// treated as root.
     pub caller: Option<Caller>,
     /// The key that a remote caller authenticated with. The state maps it to a session, if there is
     /// one.
@@ -63,7 +64,8 @@ pub struct Actor {
     pub address: Option<IpAddr>,
     /// Extra details for the call's audit record.
     pub note: Note,
-    /// The user who logged in, if a local caller came through `sudo` or the group `coffer`.
+    /// The name of the user who logged in to the host, if a local caller used `sudo` or is a member
+    /// of the `coffer` group.
     pub login_user: Option<Arc<str>>,
 }
 
@@ -83,7 +85,7 @@ impl Actor {
     };
 }
 
-/// A cluster and its first manager.
+/// The initial records of a new cluster and its first manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateCluster {
     pub cluster: Cluster,
@@ -117,7 +119,8 @@ pub struct NewObject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UseEpoch {
     pub epoch: Epoch,
-    /// Identifies the key, since two leaders may each have generated one for the same epoch.
+    /// The key's digest. It is needed because two leaders may each have generated a key for the
+    /// same epoch.
     pub digest: Option<KeyDigest>,
     /// The log indexes of the pending actions that this key was generated for.
     pub fulfils: Vec<u64>,
@@ -141,7 +144,7 @@ pub struct NewVersion {
     pub activate: bool,
     /// The number of tasks per service that read the version while it is pending.
     pub canary: u8,
-    /// A user-defined label.
+    /// An optional user-defined label for the new version.
     pub label: Option<VersionLabel>,
     /// The version index that the caller last saw, for a conditional update.
     pub expected: Option<u64>,
@@ -203,7 +206,7 @@ pub struct ManagerDescription {
 }
 
 impl ManagerDescription {
-    /// Returns whether a node's record already has all of this information.
+    /// Returns whether a node's record already matches this description.
     pub fn is_recorded_in(&self, node: &Node) -> bool {
         (&node.addr, &node.hostname, &node.engine_version, node.level)
             == (&self.addr, &self.hostname, &self.engine_version, self.level)
@@ -233,7 +236,8 @@ pub enum TaskChange {
     Forget(TaskId),
     /// Gives up on a task whose node is permanently gone and will never report its exit.
     Orphan(TaskId),
-    /// Advances the service's rolling update that started at this log index, or 0 if there is none.
+    /// Advances a service's rolling update. The number is the log index at which the update
+    /// started, or 0 if the service has no update.
     UpdateTransition(ServiceId, u64, UpdateTransition),
 }
 
@@ -265,10 +269,10 @@ pub struct NewTask {
     pub service: ServiceId,
     pub slot: u64,
     pub node: NodeId,
-    /// The number of consecutive restarts so far, if the policy counts them.
+    /// The number of consecutive restarts so far, if the service's restart policy counts them.
     pub attempt: u32,
-    /// Tasks in the same slot that may still be running. If any other task is, this one is not
-    /// created.
+    /// The tasks in the same slot that are allowed to run alongside the new one. If the slot has
+    /// any other running task, the new task is not created.
     pub beside: Vec<TaskId>,
 }
 
@@ -277,9 +281,11 @@ pub struct NewTask {
 pub struct TaskReport {
     pub task: TaskId,
     pub status: TaskStatus,
-    /// All versions that the task holds. Only set if they, or one of the granted objects, changed.
+    /// All secret and config versions that the task holds. This is set only if those versions, or
+    /// one of the objects granted to the task, have changed.
     pub held: Option<Vec<HeldVersion>>,
-    /// The latest value change that the node had seen at the time of the report.
+    /// The log index of the latest secret or config change that the node had seen when it sent the
+    /// report.
     pub seen: u64,
 }
 

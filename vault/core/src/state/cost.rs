@@ -12,9 +12,9 @@ use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 /// The maximum cost. One unit is roughly the cost of creating a small secret.
 pub const COST_MAX: u16 = 256;
 const BYTES_PER_UNIT: u64 = 4 << 10;
-/// The number of tasks visited, or values referenced, per unit.
+/// The number of tasks to visit, or values to look up, that add up to one unit of cost.
 const ITEMS_PER_UNIT: usize = 16;
-/// A service may have a thousand grants.
+/// The cost of visiting one service. It is high because a service may have a thousand grants.
 const UNITS_PER_SERVICE: usize = 4;
 
 impl State {
@@ -59,8 +59,9 @@ impl State {
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
     }
 
-    /// Returns the cost of changing a value, which visits the services and tasks that use it.
-    /// Changing a template visits all of them.
+    /// Returns the cost of changing a secret or config, which grows with the number of services and
+    /// tasks that use it. Changing a template has the maximum cost, because it requires checking
+    /// every service in the cluster.
     fn cost_of_value(&self, id: ObjectId) -> usize {
         if self.any_value(id).is_some_and(|object| object.is_template) {
             return usize::MAX;
@@ -73,7 +74,7 @@ impl State {
     }
 }
 
-/// Sums costs, stopping at the maximum.
+/// Sums the costs, and stops early once the sum reaches [`COST_MAX`].
 fn sum(mut costs: impl Iterator<Item = usize>) -> usize {
     let most = usize::from(COST_MAX);
     costs.try_fold(0, |sum, cost| cost.checked_add(sum).filter(|sum| *sum < most)).unwrap_or(most)

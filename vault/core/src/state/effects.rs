@@ -11,18 +11,18 @@ use crate::name::{Folded, Named};
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// The maximum number of effects in a response, which is already more than anyone will read.
+/// The maximum number of effects in a response. Users are unlikely to read a longer list.
 const EFFECTS_MAX: usize = 200;
 /// The maximum number of binding pairs compared per response. It keeps the work well under a
 /// second.
 const PAIRS_MAX: usize = 1_000_000;
 /// The maximum number of objects counted per effect.
 const COUNTED_MAX: usize = 1_000;
-/// The maximum numbers of identities and objects listed by name per effect.
+/// The maximum number of identities, and of objects, that each effect lists by name.
 const SUBJECTS_NAMED: usize = 20;
 const OBJECTS_NAMED: usize = 5;
 
-/// A gain or loss of verbs on a name pattern.
+/// A set of rights that is gained or lost over a name pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RightChange {
     pub is_gain: bool,
@@ -31,8 +31,9 @@ pub struct RightChange {
     pub verbs: Vec<Verb>,
     /// Narrower patterns that the change does not affect.
     pub except: Vec<Names>,
-    /// Set if another binding grants the same rights until this time. `FOREVER` if that binding is
-    /// broader, since it may be hidden from the reader.
+    /// The time at which the change takes effect, if another binding grants the same rights until
+    /// then. If that binding has a broader pattern, this is `FOREVER`, because the binding may be
+    /// hidden from the user who views the result.
     pub from: Option<Timestamp>,
     pub until: Timestamp,
 }
@@ -52,11 +53,12 @@ pub struct Effect {
     pub change: RightChange,
     /// The affected identities and built-in groups.
     pub subjects: Sample,
-    /// `None` if the kind has no objects, or if the reader may not see all of them.
+    /// The affected objects. `None` if this kind of right does not apply to named objects, or if
+    /// the user who views the result may not see all of them.
     pub objects: Option<Sample>,
 }
 
-/// All effects of a change, losses first.
+/// All effects of a policy change, with lost rights listed first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     pub listed: Vec<Effect>,
@@ -65,8 +67,8 @@ pub struct Effects {
 }
 
 impl State {
-    /// Returns what these subjects would gain and lose under the policy `next`. Suspended
-    /// identities are treated as active.
+    /// Returns the rights that these subjects would gain and lose under the policy `next`.
+    /// Suspended identities are treated as active.
     pub fn effects<'a>(
         &self,
         next: &Policy,
@@ -181,7 +183,8 @@ fn rights_difference<'a>(
 
 fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
     let names = one.names.as_str();
-    // Almost every role can see nodes and the cluster, so listing that would clutter every plan.
+    // Leave out the right to see nodes and the cluster. Almost every role has it, so it would
+    // clutter every plan.
     let is_told =
         |verb: &Verb| one.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
     let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();

@@ -25,12 +25,12 @@ pub struct Event {
     pub kind: ObjectKind,
     pub action: EventAction,
     pub id: ObjectId,
-    /// The object's name. It shares the object's allocation, because a hundred thousand events are
-    /// retained.
+    /// The object's name. The allocation is shared with the object to save memory, because a
+    /// hundred thousand events are retained.
     pub name: Arc<str>,
     /// The changed attributes of a node or service, limited to those that Swarm reports.
     pub changes: Option<Arc<[Change]>>,
-    /// Set if the caller was root on a manager, who needs no binding.
+    /// Set if the caller was the root user on a manager. Root does not need a role binding.
     pub is_by_root: bool,
 }
 
@@ -43,12 +43,13 @@ pub struct Change {
 }
 
 impl Change {
-    /// The name of the change that ends a canary.
+    /// The attribute name that an event uses to report the end of a canary.
     pub const CANARY: &str = "canary";
 }
 
 impl Event {
-    /// Returns the size of the strings that the event does not share.
+    /// Returns the total size in bytes of the old and new attribute values. The name is not
+    /// counted, because it is shared with the object.
     pub fn text_bytes(&self) -> usize {
         let texts = self.changes.iter().flat_map(|changes| changes.iter());
         let bytes = texts.map(|change| change.old.len().saturating_add(change.new.len()));

@@ -70,8 +70,8 @@ impl Filters {
     }
 }
 
-/// Key-value filters that are applied where the list is displayed. As in Docker, every key must
-/// match, and any one of a key's values is enough.
+/// Key-value filters for lists that are filtered just before they are displayed. As in Docker, an
+/// item must match every key, but only one of the values given for each key.
 pub struct Pairs(Vec<(String, String)>);
 
 impl Pairs {
@@ -83,7 +83,8 @@ impl Pairs {
         }
     }
 
-    /// Returns whether any of a key's values matches, or the key has no values.
+    /// Returns whether `fits` accepts any of the values given for a key. Also returns true if no
+    /// value was given for that key.
     pub fn admits(&self, key: &str, fits: impl Fn(&str) -> bool) -> bool {
         let mut values = self.0.iter().filter(|(known, _)| known == key).peekable();
         values.peek().is_none() || values.any(|(_, value)| fits(value))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::access::{Names, RequiredRight, Rights, Verb};
 use crate::id::ServiceId;
 use crate::labels::Labels;
-use crate::limits::{SHARE_FOR_ROOT, TASK_UNIT_BYTES, TASKS_MAX};
+use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
 use crate::name::{Folded, Named};
 use crate::secret::{object_bytes, version_bytes};
 use crate::service::{FailureAction, Service, ServiceSpec, Update};
@@ -63,11 +63,11 @@ pub enum CapacityError {
     )]
     Tasks { asked: u64, most: u64 },
     #[error(
-        "the secrets, configs and services under your prefix would use {used} bytes of memory, but its share is {share}: remove some, or ask an operator to raise --prefix-share"
+        "the secrets, configs and services under your prefix would use {used} bytes of memory, but the limit for the prefix is {share} bytes: remove some, or ask an operator to raise --prefix-share"
     )]
     MemoryShare { used: u64, share: u64 },
     #[error(
-        "the services under your prefix would have {asked} tasks, but its share is {share} (large tasks count as several): scale services down, or ask an operator to raise --prefix-share"
+        "the services under your prefix would have {asked} tasks, but the limit for the prefix is {share} (large tasks count as several): scale services down, or ask an operator to raise --prefix-share"
     )]
     TaskShare { asked: u64, share: u64 },
 }
@@ -77,7 +77,7 @@ impl State {
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         let sum = |all: &mut dyn Iterator<Item = u64>| memory(all.fold(0, u64::saturating_add));
-        // The new labels replace the old ones.
+        // New labels replace the old ones, so only the difference in size counts.
         let relabelled = |new: Option<&Labels>, old: Option<&Labels>| {
             let old = old.map_or(0, Labels::memory_bytes);
             memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
@@ -98,7 +98,8 @@ impl State {
                 relabelled(update.labels.as_ref(), node.map(|node| &node.labels))
             }
             Action::Service(ServiceAction::Create(_, spec)) => self.growth_of(None, spec),
-            // The previous spec is retained, so the new one counts in full.
+            // The previous spec is retained for rollbacks, so the full size of the new spec counts
+            // as growth.
             Action::Service(ServiceAction::Update(update)) => {
                 self.growth_of(Some(update.id), &update.spec)
             }
@@ -135,8 +136,8 @@ impl State {
     }
 
     /// Rejects a change that would exceed the memory budget or the task limit. `all` is the growth
-    /// of all in-flight changes, including this one. The last tenth is reserved for root, so that
-    /// no other caller can keep root from rotating a secret or running a service.
+    /// of all in-flight changes, including this one. The last 10% of each limit is reserved for
+    /// root, so that no other caller can keep root from rotating a secret or running a service.
     pub fn check_capacity(
         &self,
         actor: Option<&Actor>,
@@ -144,8 +145,9 @@ impl State {
         memory_budget: u64,
     ) -> Result<(), CapacityError> {
         let is_root = actor.is_some_and(|actor| self.is_root(actor.caller));
-        let open =
-            |most: u64| if is_root { most } else { most.saturating_sub(most / SHARE_FOR_ROOT) };
+        let open = |most: u64| {
+            if is_root { most } else { most.saturating_sub(most / ROOT_RESERVE_DIVISOR) }
+        };
         if own.memory_bytes > 0 {
             let used = self.whole_memory_bytes().saturating_add(all.memory_bytes);
             let budget = open(memory_budget);
@@ -166,8 +168,9 @@ impl State {
 }
 
 impl State {
-    /// Returns the prefixes that a change is charged to, which are those of the bindings that allow
-    /// it. A caller whose right covers all names is not charged.
+    /// Returns the name prefixes whose quotas a change counts against. These are the prefixes of
+    /// the bindings that allow the change. No quota applies to a caller whose right covers all
+    /// names.
     pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
         if rights.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
@@ -179,10 +182,11 @@ impl State {
         Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
     }
 
-    /// Rejects a change that would push a prefix over its share. `under_way` includes this change.
+    /// Rejects a change that would push a name prefix over its quota (`share`). `under_way` lists
+    /// the growth of all in-flight changes, including this one.
     ///
-    /// The share belongs to the broadest prefix of any binding. Otherwise a team lead could
-    /// multiply it by granting narrower prefixes.
+    /// The quota applies to the broadest prefix in any binding that covers `prefix`. Otherwise a
+    /// team lead could multiply the quota by granting roles over narrower prefixes.
     pub fn check_prefix_share(
         &self,
         prefix: &Names,
@@ -237,8 +241,9 @@ fn rolls_back(spec: &ServiceSpec) -> bool {
     spec.update.on_failure == FailureAction::Rollback
 }
 
-/// Returns how many tasks a service counts as. An automatic rollback bypasses the limit check, so
-/// its capacity stays reserved until the update finishes.
+/// Returns the number of tasks that a service counts as toward the task limit. An automatic
+/// rollback bypasses the limit check, so capacity for the previous spec stays reserved until the
+/// update finishes.
 fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     let may_go_back =
         rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::is_in_progress);
@@ -246,7 +251,8 @@ fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
 }
 
-/// Returns how many tasks a spec counts as. A global service has one task per node.
+/// Returns the number of tasks that a spec counts as toward the task limit. A global service has
+/// one task per node.
 ///
 /// Each task is sent its whole spec and holds a version of each grant, so a large task counts as
 /// several. A service without tasks still costs the scheduler as much as one task.
@@ -364,7 +370,7 @@ mod tests {
             let growth = state.growth(action);
             state.check_capacity(actor, (growth, growth), u64::MAX)
         };
-        let most = TASKS_MAX - TASKS_MAX / SHARE_FOR_ROOT;
+        let most = TASKS_MAX - TASKS_MAX / ROOT_RESERVE_DIVISOR;
         state.run(2, at(11, create(8, "web", 10)));
         state.run(3, at(11, create(9, "api", most - 20)));
         let refused = Err(CapacityError::Tasks { asked: most + 1, most });

@@ -26,8 +26,9 @@ pub struct Holder {
     pub tasks: u64,
 }
 
-/// A per-state cache of the order in which each service's tasks try new versions. Computing an
-/// order iterates over all of the service's tasks, so it must not be repeated for each task.
+/// A cache of the order in which each service's tasks are chosen for a canary. It is valid for only
+/// one `State`. Computing an order iterates over all of the service's tasks, so it must not be
+/// repeated for each task.
 #[derive(Default)]
 pub struct CanaryOrders {
     slots: BTreeMap<ServiceId, BTreeMap<u64, u8>>,
@@ -55,7 +56,8 @@ impl State {
         ordered(held)
     }
 
-    /// Returns the last time that any object followed by label was changed.
+    /// Returns the time of the latest change to any secret or config that the spec refers to by
+    /// version label.
     pub(crate) fn values_changed_at(&self, spec: &TaskSpec) -> Timestamp {
         let follows =
             |grant: &&Grant| grant.is_file() && matches!(grant.version, VersionRef::Label(_));
@@ -85,10 +87,12 @@ impl State {
 
     fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
         let reached = task.status.state;
-        // An engine keeps a task's output only as long as the task is assigned to it.
+        // Keep sending the spec of an exited task to a Docker Engine, because the engine keeps a
+        // task's output only as long as the task is assigned to it.
         let is_told = !reached.has_ended() || self.is_on_engine(task);
         let spec = self.task_spec(task).filter(|_| is_told).cloned();
-        // A node removes the files of a stopping task whose assignment has no spec.
+        // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
+        // the node delete the task's files.
         let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
         let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
         let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
@@ -149,8 +153,9 @@ impl State {
         held.map(|held| held.version).next()
     }
 
-    /// Returns whether a task runs on a stock engine. Engines treat values as immutable, so their
-    /// tasks keep their initial versions and are replaced when those become outdated.
+    /// Returns whether a task runs on a stock Docker Engine. Engines treat secrets and configs as
+    /// immutable, so their tasks keep their initial versions and are replaced when those become
+    /// outdated.
     pub(crate) fn is_on_engine(&self, task: &Task) -> bool {
         self.node(task.node).is_some_and(|node| node.engine.is_some())
     }
@@ -163,8 +168,8 @@ impl State {
         held.find(|version| Some(*version) == now).or(first)
     }
 
-    /// Returns the canary version for a task, if it is a canary. Jobs never are, because their work
-    /// cannot be undone.
+    /// Returns the pending version if this task was chosen to test it in a canary. Job tasks are
+    /// never chosen, because their work cannot be undone.
     fn tried_by(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let is_among_first = object.canary > 0
@@ -186,15 +191,15 @@ impl State {
         orders.nodes.entry(task.service).or_insert_with(nodes).get(&task.node).copied()
     }
 
-    /// Returns the slots whose tasks try a version first. Tasks on engines are excluded because
-    /// they would have to be replaced.
+    /// Returns the slots whose tasks receive a new version first in a canary. Tasks on Docker
+    /// Engines are excluded because they would have to be replaced.
     pub(crate) fn first_slots(&self, service: ServiceId, count: u8) -> BTreeSet<u64> {
         let on_engines = self.tasks.of_service(service).filter(|task| self.is_on_engine(task));
         let on_engines: BTreeSet<u64> = on_engines.map(|task| task.slot).collect();
         (1..).filter(|slot| !on_engines.contains(slot)).take(count.into()).collect()
     }
 
-    /// Returns the nodes on which a global service tries a version first.
+    /// Returns the nodes on which a global service receives a new version first in a canary.
     pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
         self.canary_nodes(service).take(count.into()).collect()
     }
@@ -223,8 +228,9 @@ impl State {
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
 
-    /// Strips a task report of anything that the task was not granted. Returns `None` if the rest
-    /// would not change the task. A claim to have seen changes that never happened is also ignored.
+    /// Removes the versions that the task was not granted from a task report. Returns `None` if the
+    /// remaining report would not change the task. If the node claims to have seen a change that
+    /// never happened, that claim is ignored.
     pub fn filter_report(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
@@ -269,9 +275,10 @@ impl State {
         Some(held)
     }
 
-    /// Drops versions over the limit, except those that are granted to services or held by tasks.
-    /// Versions that tasks might hold are also kept, but only up to the maximum limit, so that a
-    /// silent node cannot exhaust memory.
+    /// Drops the versions that exceed the object's version limit, except those that are granted to
+    /// services or held by tasks. Versions that tasks may have received but not yet reported are
+    /// also kept, but only up to `VersionLimit::MAX`, so that an unresponsive node cannot exhaust
+    /// memory.
     pub(super) fn drop_old(&self, object: &mut Versioned) {
         if !object.is_past_limit() {
             return;
@@ -300,8 +307,8 @@ impl State {
         numbers
     }
 
-    /// Returns whether a task may have received another version since its node last reported. Tasks
-    /// on an engine never do.
+    /// Returns whether a task may have received another version since its node last reported. This
+    /// is never true for tasks on a Docker Engine.
     fn may_hold_unreported(&self, task: &Task) -> bool {
         !task.status.state.has_ended() && !self.is_on_engine(task)
     }
@@ -312,8 +319,8 @@ impl State {
         granted.chain(self.holders(object).map(|holder| holder.service)).collect()
     }
 
-    /// Returns the moves of the labels that a service follows. For a removed service the labels are
-    /// unknown, so all moves are returned.
+    /// Returns the history of the version labels that a service follows on this object. For a
+    /// removed service those labels are unknown, so the history of all labels is returned.
     fn moves_followed<'a>(
         &self,
         object: &'a Versioned,
@@ -330,8 +337,8 @@ impl State {
         })
     }
 
-    /// Counts a service's tasks that hold or may hold a version. A task may hold it if a label that
-    /// it follows pointed to the version after its node last reported.
+    /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
+    /// label that the task follows has pointed to that version since the task's node last reported.
     fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
         let moves = self.moves_followed(object, service).filter(|one| one.number == number);
         let until = moves.map(|one| one.index).max().unwrap_or(0);

@@ -1,4 +1,5 @@
-//! Lists every task, container and unit that holds a version, and finds the ones that lag.
+//! Lists every task, container and systemd unit that holds a version of a secret or config, and
+//! finds the ones whose version is outdated.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,7 +15,7 @@ use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUs
 use crate::service::{Delivery, Follow, Grant, Service};
 use crate::time::Timestamp;
 
-/// One holder of one version.
+/// A task, container or systemd unit that holds a version of a secret or config.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holding {
     pub version: u32,
@@ -37,7 +38,7 @@ pub enum Lag {
     NodeDown,
     /// The service opted out of updates.
     Pinned,
-    /// The consumer did not opt in to restarts.
+    /// The systemd unit did not opt in to automatic restarts, so it must be restarted manually.
     NeedsRestart,
     AwaitsRestart,
     RestartFailed(String),
@@ -60,7 +61,9 @@ impl fmt::Display for Lag {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Delivering => out.write_str("the new version has not reached it yet"),
-            Self::Unconfirmed => out.write_str("its node has not listed its containers since"),
+            Self::Unconfirmed => {
+                out.write_str("its node has not reported its containers since the version changed")
+            }
             Self::NodeDown => out.write_str("its node is down"),
             Self::Pinned => out.write_str("it is pinned until its service is updated"),
             Self::NeedsRestart => out.write_str("it keeps this version until you restart it"),
@@ -71,7 +74,8 @@ impl fmt::Display for Lag {
 }
 
 impl Service {
-    /// Returns whether a holder that belongs to this service may have this version by design.
+    /// Returns whether this service is supposed to have the given version, either because one of
+    /// its grants resolves to it or because a canary is testing it.
     pub(super) fn expects(&self, object: &Versioned, version: u32) -> bool {
         let current = VersionRef::Label(VersionLabel::current());
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.object == object.id);
@@ -82,7 +86,8 @@ impl Service {
     }
 }
 
-/// Returns whether a version is outdated for a holder whose service may be gone.
+/// Returns whether a holder's version is outdated. `service` is `None` if the holder's service was
+/// removed.
 fn is_outdated(service: Option<&Service>, object: &Versioned, version: u32) -> bool {
     version != object.current() && !service.is_some_and(|one| one.expects(object, version))
 }
@@ -169,7 +174,8 @@ impl State {
         }
     }
 
-    /// Describes the failure that stopped the restarts of a volume's consumers, if one did.
+    /// Returns a description of the failure that stopped a volume's rolling restart, if there was
+    /// one.
     pub fn restart_failure(&self, volume: &str) -> Option<String> {
         self.volume_uses(volume).find_map(|(node, one)| match &one.restart {
             Restart::Failed(reason) if self.shows_newest(one) => {
@@ -184,8 +190,8 @@ impl State {
         self.services_granted(object).map(AsRef::as_ref)
     }
 
-    /// Returns a note for each of these nodes whose tasks, or whose consumers of the volumes
-    /// selected by `matters`, may not be fully known.
+    /// Returns a warning for each of these nodes whose list of holders may be incomplete. `matters`
+    /// selects the volumes to consider.
     pub fn holder_blind_spots(
         &self,
         nodes: BTreeSet<NodeId>,
@@ -227,7 +233,7 @@ impl State {
             if grant.object == object {
                 grant.variable.as_ref()?;
                 return Some(format!(
-                    "{name} has it in an environment variable, whose use is not recorded"
+                    "{name} receives the value in an environment variable, so reads are not recorded"
                 ));
             }
             self.any_value(grant.object).filter(|other| other.is_template)?;
@@ -237,7 +243,7 @@ impl State {
         self.nodes_running(service).into_iter().filter_map(explain).chain(copies).collect()
     }
 
-    /// Collects what `status` should say about nodes and rotations.
+    /// Collects the node and rotation problems that `coffer status` warns about.
     pub fn delivery_troubles(&self, now: Timestamp) -> DeliveryTroubles {
         let down =
             self.nodes().filter(|one| one.role == Role::Worker && one.status == NodeStatus::Down);

@@ -12,10 +12,12 @@ use crate::limits::{ISSUED_KEPT, REMOVED_KEPT_SECS, REVOKED_KEPT};
 use crate::node::{Node, Role};
 use crate::time::Timestamp;
 
-/// The tolerance for external issuers, which backdate certificates differently than managers do.
+/// The allowed difference between a certificate's date and the time at which it was recorded.
+/// External issuers backdate certificates by a different amount than managers do.
 const DATES_DIFFER_SECS: u64 = 2 * 3_600;
 
-/// The most recent certificate records, and the digest of the full chain.
+/// The most recent records of issued certificates, and the digest of the hash chain over all
+/// records.
 #[derive(Clone, Debug)]
 pub struct Issued {
     count: u64,
@@ -54,7 +56,7 @@ impl Issued {
         self.count
     }
 
-    /// Returns the digest of the full chain.
+    /// Returns the digest of the hash chain over all records, including those that were dropped.
     pub fn head(&self) -> Digest {
         self.head
     }
@@ -161,9 +163,9 @@ impl State {
         &self.issued
     }
 
-    /// Returns whether a certificate was not issued by a manager: it is missing from the log, or it
-    /// names a node that never existed. A forger can choose any dates, so the dates alone do not
-    /// prove that it is genuine.
+    /// Returns whether a certificate is forged, meaning that no manager issued it: it is missing
+    /// from the log, or it names a node that never existed. The node is checked as well because a
+    /// forger can choose dates that predate the retained records.
     pub fn is_forged(&self, certificate: Digest, made_secs: u64, node: &str) -> bool {
         let is_known =
             NodeId::parse(node).is_ok_and(|id| self.node(id).is_some() || self.was_removed(id));

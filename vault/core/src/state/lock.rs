@@ -1,8 +1,8 @@
 //! Autolock: the active unlock key, and the pending key that may replace it.
 //!
-//! A new key is pending until a second entry activates it. An entry can commit after its caller has
-//! given up, in which case no one has seen the key. The entry that creates a key must therefore
-//! never change what is on disk.
+//! A new key is pending until a second log entry activates it. The first entry can commit after its
+//! caller has given up, in which case no one has seen the key. That entry must therefore never
+//! change how the managers' disks are encrypted.
 
 use std::sync::Arc;
 
@@ -52,8 +52,9 @@ impl State {
 
     /// Activates the pending key if it has the given version. Activating the active key is a no-op.
     ///
-    /// The entry carries the key under the current data key. If the pending value were moved
-    /// instead, a concurrent `Reseal` of the previous active key could overwrite it.
+    /// The log entry carries its own copy of the key, sealed under the current data key. If the
+    /// stored pending key were moved into place instead, a concurrent `Reseal` of the previous
+    /// active key could overwrite it.
     pub(super) fn activate_unlock_key(
         &mut self,
         stamp: &mut Stamp,
@@ -71,14 +72,14 @@ impl State {
         }
         (cluster.unlock_key, cluster.pending_unlock_key) = (Some(key), None);
         cluster.lock_version = version;
-        // `meta` stays as it is. Docker's client has already exited when its key is activated, and
-        // its next update would be refused as out of sequence.
+        // Do not bump the version index in `meta`. The Docker client has already exited by the time
+        // its key is activated, so its next update would be rejected as out of sequence.
         stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
         Ok(Outcome::Done)
     }
 }
 
-/// Returns a version that no key has had, including pending keys that were discarded.
+/// Returns a version number that no unlock key has used, not even a pending key that was discarded.
 fn next_version(cluster: &Cluster) -> u32 {
     cluster.pending_lock_version().unwrap_or(cluster.lock_version).saturating_add(1)
 }
@@ -199,7 +200,7 @@ mod tests {
         assert_eq!(keys(&state), [Some((1, 1)), Some((2, 20))]);
         assert_eq!(state.sealed_before(Epoch(2)).saturating_add(1), left);
         run(&mut state, activate(2, key(21, 2)));
-        // This entry was prepared before the activation.
+        // This reseal was prepared before the activation, so it must not overwrite the new key.
         run(&mut state, reseal(Kind::UnlockKey, key(10, 2)));
         assert_eq!(keys(&state), [Some((2, 21)), None]);
     }

@@ -21,7 +21,7 @@ impl Members {
         self.records.get(id)
     }
 
-    /// Returns the node that a key authenticates.
+    /// Returns the node whose record pins this key.
     pub(super) fn with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
         self.keys.get(&pin).and_then(|id| self.records.get(id))
     }

@@ -1,6 +1,6 @@
-//! The rights that each command requires. A new secret or service action does not compile until it
-//! is listed here. Any other new action requires `write` on the cluster until it is given a weaker
-//! requirement.
+//! The rights that each command requires. Adding a secret or service action is a compile error
+//! until the action is listed here. Any other new action requires `write` on the cluster until it
+//! is given a weaker requirement.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use crate::time::Timestamp;
 const TO_WRITE_TEMPLATE: &str = "change this template: a template can read everything that its services can, so this needs 'read' on each of those services and 'use' on all of their secrets and configs";
 
 impl State {
-    /// Returns the rights that an action requires, starting with the right on its own object. A
-    /// missing object requires none, since the action fails anyway. Root-equivalent actions also
-    /// require `write` on the cluster; see `root_only`.
+    /// Returns the rights that an action requires, starting with the right on the object that it
+    /// changes. No right is required on a missing object, because the action fails anyway.
+    /// Root-equivalent actions also require `write` on the cluster; see `root_only`.
     pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
         match action {
             Action::Secret(action) => self.needs_of_secret(action),
@@ -160,7 +160,8 @@ impl State {
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
-            // A container is also reachable by its hostname.
+            // Other containers can reach this one by its hostname, so changing the hostname
+            // requires the same rights as joining its networks again.
             let is_renamed =
                 next.task.hostname.is_some() && next.task.hostname != known.spec.task.hostname;
             let kept = if is_renamed { &[] } else { known.spec.task.networks() };
@@ -172,7 +173,7 @@ impl State {
 
 impl RequiredRight {
     /// Returns the rights required to add workers. A worker receives the secrets of any task
-    /// scheduled on it, so its join token is equivalent to all secrets.
+    /// scheduled on it, so a worker join token effectively gives access to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
         [Self::of_all(Verb::Write, Kind::Node), Self::of_all(Verb::Read, Kind::Secret)]
     }
@@ -185,8 +186,8 @@ impl RequiredRight {
     }
 }
 
-/// Returns the strongest right. The cluster's internal actions also require it, although no caller
-/// requests them.
+/// Returns the most powerful right, `write` on the cluster. It is also required for the cluster's
+/// internal actions, although users never request those.
 fn on_cluster() -> Vec<RequiredRight> {
     vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
 }
@@ -206,7 +207,7 @@ fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight
 
 /// Returns the rights required to join networks. A member of a network can claim any name on it and
 /// receive the passwords meant for that name, so network names are treated as service names.
-/// Existing attachments may be kept.
+/// Keeping an existing attachment requires no right.
 fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
     let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|one| !known.contains(one));

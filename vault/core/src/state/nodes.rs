@@ -20,7 +20,7 @@ use crate::time::Timestamp;
 
 impl State {
     /// Admits a node. If the key and token are already known, this is a retry or a duplicate
-    /// request, so the node keeps its ID and the token is not charged another use.
+    /// request, so the node keeps its ID and the token's use count does not increase.
     pub(super) fn admit_node(&mut self, stamp: &mut Stamp, node: Node) -> Result<Outcome, Refusal> {
         let id = node.id;
         if let Some(known) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
@@ -46,18 +46,22 @@ impl State {
             return Err(Refusal::NodesTooMany { max: NODES_MAX });
         }
         if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
-            // Otherwise a removed manager could rejoin with the token that it knew.
+            // Wait until the manager token has been rotated. Otherwise a removed manager could
+            // rejoin with the token that it knew.
             return Err(Refusal::TokenChanges);
         }
         self.refuse_signer(node.trust.issuer)?;
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
-        // A manager has every secret anyway, so its first description of itself is trusted.
+        // Only a worker's self-reported attributes need confirmation. A manager has every secret
+        // anyway, so its first description of itself is trusted.
         let confirmed = (node.role == Role::Worker).then(ConfirmedAttributes::default);
-        // No other entry has this index, so no Raft ID is ever used twice.
+        // Use the log index as the Raft ID. No other entry has this index, so no ID is ever used
+        // twice.
         let raft_id = (node.role == Role::Manager).then_some(stamp.index);
-        // This makes a root CA rotation wait for a node that is still joining.
+        // Mark the node as just seen, so that a root CA rotation waits for it while it is still
+        // joining.
         let trust = NodeTrust { heard_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
         stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
@@ -68,8 +72,8 @@ impl State {
     }
 
     /// Rejects a new node if the cluster is full, or if the remaining slots are reserved for
-    /// managers. This runs before a certificate is issued. Applying the entry only checks the
-    /// overall limit.
+    /// managers. This check runs before a certificate is issued. When the log entry is applied,
+    /// only the overall limit is checked.
     pub fn check_node_limit(&self, role: Role) -> Result<(), Refusal> {
         let max = match role {
             Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
@@ -78,7 +82,7 @@ impl State {
         if self.nodes.len() >= max { Err(Refusal::NodesTooMany { max }) } else { Ok(()) }
     }
 
-    /// Gives a worker that lost its files its old identity back. The old credentials stop working.
+    /// Restores the identity of a worker that lost its files. Its old credentials stop working.
     fn readmit_node(
         &mut self,
         stamp: &mut Stamp,
@@ -116,7 +120,8 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
-    /// Allows a node to return until `until_secs`, however long ago its certificate expired.
+    /// Allows a node to reconnect until `until_secs`, no matter how long ago its certificate
+    /// expired.
     pub(super) fn reenroll(
         &mut self,
         stamp: &mut Stamp,
@@ -130,8 +135,9 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Detects that the whole cluster was powered off: a manager is renewing an expired
-    /// certificate, although no leader has seen it go down since before the expiry.
+    /// Detects that the whole cluster was powered off. The sign is a manager that renews an expired
+    /// certificate even though no leader has marked it as down or recorded a status for it since
+    /// the expiry.
     fn detect_cluster_downtime(&mut self, at: Timestamp, node: &Node) {
         let now_secs = at.secs();
         let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
@@ -163,7 +169,7 @@ impl State {
         }
         self.refuse_signer(issued.issuer)?;
         let mut pins = match proven {
-            Some(proven) if !node.is_proven_by(proven) => return Err(Refusal::KeyEnded { id }),
+            Some(proven) if !node.accepts_key(proven) => return Err(Refusal::KeyEnded { id }),
             // Keep the key in use, and drop any key that was certified earlier but never used.
             Some(proven) => vec![proven],
             // Older log entries do not record which key was used.
@@ -198,7 +204,8 @@ impl State {
         proven: KeyPin,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        // Another renewal may have come first.
+        // Check that the key is still the newest, because another renewal may have been applied
+        // first.
         if node.pins.last() == Some(&proven) {
             // Keep the version index, so that a certificate renewal does not make an operator's
             // update fail.
@@ -335,7 +342,8 @@ impl State {
             self.change_node(stamp, fenced);
         }
         if let Ok(own) = self.node_or_refuse(left) {
-            // This cancels a pending demotion. The caller admits a new peer key next.
+            // Resetting the seat cancels any pending demotion. The caller registers a new peer key
+            // next.
             self.nodes.insert(Node { seat: Seat::default(), ..own });
         }
         self.lose_manager(stamp.index);
@@ -396,7 +404,7 @@ impl State {
         self.nodes.values().filter(|node| node.role == Role::Manager)
     }
 
-    /// Returns the manager, other than `besides`, that is recorded at this address.
+    /// Returns the manager that has this address, ignoring the node `besides`.
     pub fn manager_at(&self, besides: NodeId, addr: &str) -> Option<NodeId> {
         let mut others = self.managers().filter(|node| node.id != besides);
         others.find(|node| node.addr == addr).map(|node| node.id)
@@ -446,8 +454,9 @@ impl State {
     }
 }
 
-/// Returns the confirmed attributes of a node that now reports this hostname and machine. A node
-/// that needed no confirmation, such as a manager, is only trusted while its report stays the same.
+/// Returns the confirmed attributes to store for a node that now reports this hostname and machine.
+/// A node that needed no confirmation, such as a manager, is trusted only as long as it keeps
+/// reporting the same hostname and labels.
 fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<ConfirmedAttributes> {
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
     let stays = is_same || node.hostname.is_empty();

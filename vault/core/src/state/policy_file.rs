@@ -25,7 +25,7 @@ const ROLES_NAMED: usize = 3;
 /// The changes that applying a file would make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// One for each step of the batch.
+    /// The changes to display, one for each step of the batch.
     pub changes: Vec<FactChange>,
     pub batch: Batch,
     pub effects: Effects,
@@ -47,7 +47,8 @@ pub struct FactChange {
     pub takes_away: bool,
 }
 
-/// A fact, its current expiry in the cluster, and its entry in the file.
+/// A fact that differs between the cluster and the file, with its expiry in the cluster and its
+/// declaration in the file.
 type Difference = (Fact, Option<Timestamp>, Option<Declaration>);
 
 impl State {
@@ -182,9 +183,9 @@ impl State {
         if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
     }
 
-    /// Omits people who only log in through an OIDC provider. Their identities are created
-    /// automatically, so no file can list them all. Removing one would also lift its suspension,
-    /// since the person could return under a new name.
+    /// Removes from `facts` the people who only log in through an OIDC provider. Their identities
+    /// are created automatically, so no file can list them all. Deleting such an identity would
+    /// also lift its suspension, because the person could log in again under a new name.
     fn omit_oidc_identities(
         &self,
         facts: &mut BTreeMap<Fact, Timestamp>,
@@ -204,8 +205,8 @@ impl State {
         }
     }
 
-    /// Warns about a new login. It gives no identity a new right, but its holder gains all of the
-    /// identity's rights.
+    /// Returns a warning for a login that is added to an existing identity. The identity's rights
+    /// do not change, but anyone who has the login gains all of them.
     fn note_on_login(
         &self,
         (fact, _, said): &Difference,
@@ -253,7 +254,7 @@ impl State {
         Ok(fact)
     }
 
-    /// Returns all facts that currently hold within a scope, with their expiry.
+    /// Returns the current policy within a scope as a set of facts, each with its expiry.
     fn facts(
         &self,
         rights: &Rights,

@@ -43,7 +43,8 @@ impl State {
         self.cluster.as_ref().map_or(Level::FIRST, |cluster| cluster.level)
     }
 
-    /// Returns the unlock key's version, which each manager's disk must catch up with.
+    /// Returns the unlock key's current version. Each manager must update its disk to use this
+    /// version.
     pub fn lock_version(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.lock_version)
     }
@@ -53,7 +54,8 @@ impl State {
         self.nodes.values()
     }
 
-    /// Returns the epoch that values will be sealed under once its key exists.
+    /// Returns the requested epoch. New values will be sealed under it once its data key has been
+    /// generated.
     pub fn wanted_epoch(&self) -> Epoch {
         self.wanted_epoch
     }
@@ -69,8 +71,9 @@ impl State {
         (self.epoch, self.key_digest)
     }
 
-    /// Returns the epochs that a rotation still needs, given those for which keys were generated.
-    /// An epoch that never came into use is left out, and a requested one is included.
+    /// Returns the epochs whose data keys are still needed. `made` lists the epochs for which keys
+    /// were generated. Those newer than the current epoch are left out, except for the requested
+    /// epoch of a rotation in progress.
     pub fn epochs_kept(&self, made: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
         let is_next = self.wanted_epoch != self.oldest_epoch;
         let next = is_next.then_some(self.wanted_epoch);
@@ -96,7 +99,7 @@ impl State {
         self.nodes.get(&id)
     }
 
-    /// Returns the index of the last entry that moved a version label.
+    /// Returns the index of the last entry that changed an existing secret or config.
     pub fn delivery_index(&self) -> u64 {
         self.delivery_index
     }
@@ -124,7 +127,7 @@ impl State {
         self.configs.table()
     }
 
-    /// Returns all objects of a class.
+    /// Returns all secrets or all configs, depending on `class`.
     pub fn of_class(&self, class: Class) -> &Table<Versioned> {
         self.values(class).table()
     }

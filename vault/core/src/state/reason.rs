@@ -1,4 +1,4 @@
-//! A short label for each rejection reason, for use in counters. Labels never include object names.
+//! A short label for each rejection reason, for use in metrics. Labels never include object names.
 
 use crate::state::command::Refusal;
 

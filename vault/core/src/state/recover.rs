@@ -33,10 +33,12 @@ impl State {
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
-        // Anyone who has the backup file knows all of its keys and tokens.
+        // Anyone who has the backup file knows all of its keys and tokens, so schedule key
+        // rotations and revoke the join tokens.
         self.lose_manager(self.index);
         self.tokens.revoke_known(self.clock, None);
-        // Otherwise sessions and invitations revoked since the backup would become valid again.
+        // Log everyone out. Otherwise sessions and invitations that were revoked since the backup
+        // would become valid again.
         Arc::make_mut(&mut self.policy).log_all_out();
         self.workload_index = self.index;
         self.delivery_index = self.index;

@@ -25,7 +25,8 @@ use crate::time::Timestamp;
 /// A builder that receives a snapshot's records one at a time.
 pub struct StateBuilder(State);
 
-/// Starts with an empty policy, because a snapshot lists all rights.
+/// Starts with an empty policy instead of the default one, because a snapshot contains all
+/// bindings.
 impl Default for StateBuilder {
     fn default() -> Self {
         let mut parts = Self(State::default());
@@ -38,7 +39,7 @@ impl StateBuilder {
     /// Restores the log index, clock and epoch.
     pub fn clock(&mut self, index: u64, clock: Timestamp, epoch: Epoch) {
         self.0.index = index;
-        // Make watchers examine the restored state once.
+        // Advance both indexes so that their watchers examine the restored state once.
         self.0.workload_index = index;
         self.0.delivery_index = index;
         self.0.clock = clock;

@@ -34,8 +34,8 @@ impl Rights {
         refusal
     }
 
-    /// If `need` is to write a secret or config, returns the services that read it, since the
-    /// writer can change their behavior.
+    /// If `need` is the right to write a secret or config, returns the services that read that
+    /// object. A caller with this right can change how those services behave.
     pub fn services_changed_by(&self, state: &State, need: &RequiredRight) -> Vec<String> {
         let class =
             [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
@@ -57,8 +57,8 @@ impl Rights {
 
 impl State {
     /// Returns whether a caller counts as root for the whole cluster. The owner of a rootless
-    /// daemon does, but only while no manager is known to run as root. Otherwise an ordinary user
-    /// could control other people's machines.
+    /// daemon counts as root only while no manager is known to run as root. Otherwise an ordinary
+    /// user could control other people's machines.
     pub fn is_root(&self, caller: Option<Caller>) -> bool {
         let runs_as_root = |node: &Node| !node.machine.os.is_empty() && !node.machine.is_rootless;
         match caller {
@@ -140,8 +140,8 @@ impl State {
         Attribution::of(rights, binding, detail)
     }
 
-    /// Rejects root-only actions. An admin over `*` can create a manager, and is therefore treated
-    /// as root.
+    /// Rejects a root-only action if the caller is not privileged enough. An admin over `*` can
+    /// create a manager, and is therefore treated as root.
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
         match self.root_only(action) {
             Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),

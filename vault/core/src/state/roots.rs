@@ -39,9 +39,10 @@ impl State {
         stamp: &mut Stamp,
         step: RotationStep,
     ) -> Result<Outcome, Refusal> {
-        // The leader and the nodes that follow the rotation watch this index.
+        // The leader and the nodes that take part in the rotation watch this index.
         self.workload_index = stamp.index;
-        // A rotation advancing on its own must not make an operator's update fail.
+        // Keep the cluster's version index when the rotation advances automatically, so that an
+        // operator's concurrent update does not fail.
         let keeps_version = matches!(step, RotationStep::Enter(..));
         match step {
             RotationStep::Begin(begin) => self.begin_root(stamp, *begin)?,
@@ -131,7 +132,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Asks one node for a new key and certificate. The request stays until one is issued.
+    /// Asks one node to renew its key and certificate. The request stays pending until a new
+    /// certificate is issued.
     pub(super) fn request_renewal(
         &mut self,
         stamp: &Stamp,
@@ -211,7 +213,8 @@ impl State {
         if is_denied {
             deny(&mut cluster.roots, &old);
         }
-        // The links let an offline node get from the last root that it knew to this one.
+        // Keep the cross-signed link certificates. They let a node that was offline build a chain
+        // of trust from the last root that it knew to the new one.
         if change.link.is_empty() {
             cluster.roots.links.clear();
         } else {
@@ -224,7 +227,8 @@ impl State {
         Ok(())
     }
 
-    /// Schedules the rotations needed after a node that knew all keys stops being a manager.
+    /// Schedules the key, token and root CA rotations that are needed when a node stops being a
+    /// manager, because that node knew all of the keys.
     pub(super) fn lose_manager(&mut self, index: u64) {
         let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.pending_actions.after_loss(index, last.saturating_add(1));
@@ -291,9 +295,9 @@ impl State {
         let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_over = matches!(outlook.step, rotation::RotationAction::Finish(_));
         if is_over && now_secs < deadline_secs {
-            // A copy of a node's disk remains usable until its old keys are dropped. Peer keys
-            // cannot change while a manager is down, so in that case there is no point in waiting
-            // for them.
+            // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
+            // disk can still authenticate. Peer keys cannot change while a manager is down, so in
+            // that case there is no point in waiting for them.
             let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
             let has_old_key = |node: &&Arc<Node>| {
                 (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())

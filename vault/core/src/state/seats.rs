@@ -1,4 +1,4 @@
-//! Role changes and the managers' seats.
+//! Applies role changes, and changes to each manager's Raft membership state (its `Seat`).
 
 use super::{Stamp, State};
 use crate::cluster::root::NodeTrust;
@@ -9,7 +9,7 @@ use crate::node::{Node, Role};
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    /// Returns the record of a node after an operator asked for this role.
+    /// Returns a node's record as it will be after an operator's request for this role.
     pub(super) fn with_desired_role(
         &self,
         stamp: &Stamp,
@@ -21,7 +21,8 @@ impl State {
             (Role::Worker, _, Role::Manager) if node.engine.is_some() => {
                 return Err(Refusal::NodeIsEngine { id });
             }
-            // As with managers that join, nothing needs confirming: it gets every secret anyway.
+            // As with a node that joins as a manager, its attributes need no confirmation, because
+            // a manager gets every secret anyway.
             (Role::Worker, _, Role::Manager) => {
                 return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
             }
@@ -65,7 +66,8 @@ impl State {
         self.lose_manager(stamp.index);
         self.tokens.revoke_known(stamp.at, Some(Role::Manager));
         self.revoke_certificates(stamp.at, node.id, Some(Role::Manager));
-        // Its certificate is revoked, so it needs a new one even if it is promoted again at once.
+        // The node's certificate is now revoked, so it needs a new one even if it is promoted again
+        // immediately.
         let trust = NodeTrust { asked_secs: Some(stamp.at.secs()), ..node.trust };
         self.change_node(stamp, Node { role: Role::Worker, raft_id: None, trust, ..node });
         let admitted = self.managers().filter(|other| other.seat.peer_key.is_some());
@@ -75,7 +77,7 @@ impl State {
         }
     }
 
-    /// Returns the managers in the form that the membership view needs.
+    /// Returns each manager's IDs, name, address and seat, for comparison with the Raft membership.
     pub fn recorded_managers(&self) -> Vec<RecordedManager> {
         let recorded = self.managers().filter_map(|node| {
             let (name, addr) = (node.name().to_owned(), node.addr.clone());

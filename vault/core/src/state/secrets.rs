@@ -20,7 +20,7 @@ use crate::state::command::{
 use crate::state::event::EventAction;
 use crate::state::table::Table;
 
-/// All objects of one class, with their memory usage.
+/// All secrets or all configs, with their memory usage.
 #[derive(Clone, Debug)]
 pub struct Values {
     class: Class,
@@ -139,7 +139,7 @@ impl State {
         let values = self.values(class);
         let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
         for object in &objects {
-            // IDs are random, but a duplicate would overwrite another object.
+            // Reject duplicate IDs. IDs are random, but a duplicate would overwrite another object.
             if values.table.get(object.id).is_some() || !taken.insert(object.id) {
                 return Err(Refusal::OutOfSequence);
             }
@@ -354,8 +354,8 @@ impl State {
         self.put_with(stamp, class, changed, &CanaryResult::Aborted);
     }
 
-    /// Stores changed objects. `canary` is the result to record for any canary that this rolls
-    /// back.
+    /// Stores changed objects. If a change ends a canary without activating the canary's version,
+    /// `canary` is recorded as the result.
     pub(super) fn put_with(
         &mut self,
         stamp: &mut Stamp,
@@ -378,8 +378,9 @@ impl State {
         }
     }
 
-    /// Accepts only values under the key in use. A deposed leader may send values under a key that
-    /// it generated and no other manager has.
+    /// Stores re-encrypted values, skipping any that are not sealed under the current data key. A
+    /// former leader may send values sealed under a key that it generated and that no other manager
+    /// has.
     pub(super) fn reseal_all(&mut self, resealed: Vec<Resealed>) {
         let in_use = self.epoch;
         for one in resealed.into_iter().filter(|one| one.sealed.epoch == in_use) {

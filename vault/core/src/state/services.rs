@@ -225,7 +225,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns the services whose current spec grants the secret.
+    /// Returns the services whose current spec refers to this secret or config.
     pub(super) fn services_granted(&self, secret: ObjectId) -> impl Iterator<Item = &Arc<Service>> {
         let first = (secret, ServiceId::from(ObjectId::LEAST));
         let granted = self.granted.range(first..).take_while(move |(id, _)| *id == secret);
@@ -281,8 +281,8 @@ impl State {
         self.put_service(stamp, EventAction::Update, turned);
     }
 
-    /// Returns the author of a service's last change if they may no longer use something that a
-    /// rollback would grant.
+    /// Returns the author of a service's last change if they are not allowed to use a secret or
+    /// config that a rollback would grant again.
     fn author_without_right(
         &self,
         service: &Service,
@@ -336,8 +336,8 @@ impl State {
     }
 }
 
-/// Returns whether a secret was removed and none was added. A task must not be able to regain it
-/// simply by failing.
+/// Returns whether an update removed a secret and added none. A task must not be able to regain a
+/// removed secret simply by failing and triggering a rollback.
 fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
         spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object).collect()

@@ -18,8 +18,8 @@ use crate::state::command::{
     SecretAction, ServiceAction, UpdateObject,
 };
 
-/// A compact command. Small integers select from a handful of objects, services and names, some of
-/// which collide.
+/// A compact form of a command. Its small integers select from a handful of objects, services and
+/// names. Some of the names collide on purpose.
 #[derive(Clone, Debug)]
 enum SimCommand {
     Create(u8, u8),
@@ -211,7 +211,7 @@ fn invariant_cached_totals_are_correct(state: &State) {
     assert_eq!(state.memory_bytes(), memory);
     let versions = state.secrets().iter().flat_map(|secret| &secret.versions);
     let old = versions.filter(|version| version.sealed.epoch < Epoch(3)).count();
-    // The cluster's own three values stay under the first epoch throughout.
+    // The cluster's root key and two join tokens stay sealed under the first epoch throughout.
     assert_eq!(state.sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
 }
 

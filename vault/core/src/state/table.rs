@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::id::ObjectId;
-use crate::limits::ALIKE_BYTES_MIN;
+use crate::limits::AMBIGUOUS_NAME_BYTES_MIN;
 use crate::name::{Folded, Named};
 
 /// An error for a reference that does not match exactly one object.
@@ -64,7 +64,7 @@ impl<T: Named> Table<T> {
         let Some(named) = self.by_name(&Folded::of(reference)).filter(|one| is_there(one)) else {
             return self.find_prefix(reference, is_there);
         };
-        let is_alike = reference.len() >= ALIKE_BYTES_MIN
+        let is_alike = reference.len() >= AMBIGUOUS_NAME_BYTES_MIN
             && self.find_prefix(reference, is_there).is_ok_and(|other| !Arc::ptr_eq(named, other));
         if is_alike { Err(LookupError::Ambiguous(2)) } else { Ok(named) }
     }
@@ -184,7 +184,8 @@ mod tests {
             ("ONE", Ok("One")),
             ("aaab", Ok("two")),
             ("b", Ok("b")),
-            // Six characters can match an ID by coincidence, but ten will not.
+            // A six-character name can match an ID prefix by coincidence, but a ten-character name
+            // is treated as impersonation.
             ("c00000", Ok("c00000")),
             ("c000000000", Err(LookupError::Ambiguous(2))),
             ("d000000000", Ok("d000000000")),

@@ -179,7 +179,8 @@ fn retried_request_is_applied_once() {
     assert_eq!(state.secrets().len(), 1);
 }
 
-/// Otherwise a delayed duplicate could take effect after its sender had given up.
+/// A retry of a rejected request must fail too. Otherwise a delayed duplicate could take effect
+/// after its sender had given up.
 #[test]
 fn rejected_request_stays_rejected_on_retry() {
     let mut state = with_secret();
@@ -514,7 +515,7 @@ fn reseal_under_an_unused_key_is_ignored() {
     let mut state = with_secret();
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(5).into()))));
     let what = SealedAt::Version(Class::Secret, id(5), 1);
-    // Two deposed leaders had generated these keys.
+    // Two former leaders generated these keys, but neither key was ever activated.
     for epoch in [3, 7] {
         let sealed = Sealed { epoch: Epoch(epoch), ..sealed() };
         state.run(4, at(30, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed }]))));

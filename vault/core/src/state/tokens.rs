@@ -29,8 +29,8 @@ impl Tokens {
         self.0.values()
     }
 
-    /// Finds a token by the digest of its secret. The running time reveals only the number of
-    /// tokens.
+    /// Finds a token by the digest of its secret. The comparison is constant-time, so the running
+    /// time reveals only the number of tokens.
     pub fn with_digest(&self, digest: &TokenDigest) -> Option<&Arc<Token>> {
         let differs = |token: &Token| {
             let pairs = token.digest.0.iter().zip(&digest.0);

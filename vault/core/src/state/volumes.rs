@@ -1,4 +1,5 @@
-//! The nodes' reports of containers and units, and whose turn it is to restart them.
+//! Stores each node's report of the containers and systemd units that use its volumes, and decides
+//! which node may restart them next.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::service::task::HeldVersion;
 use crate::service::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
 use crate::state::command::Outcome;
 
-/// The last report of each node. A node without one has the default report.
+/// The latest volume report from each node. Default (empty) reports are not stored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct VolumeReports {
     by_node: OrdMap<NodeId, Arc<VolumeReport>>,
@@ -55,7 +56,7 @@ impl State {
         self.volume_reports.by_node.get(&node).map(AsRef::as_ref)
     }
 
-    /// Returns the use of one volume on every node that has consumers of it.
+    /// Returns each node's usage report for one volume, skipping nodes that do not report it.
     pub fn volume_uses(&self, volume: &str) -> impl Iterator<Item = (NodeId, &VolumeUse)> {
         self.volume_reports().filter_map(|(node, report)| Some((node, report.volume(volume)?)))
     }
@@ -102,8 +103,9 @@ impl State {
         Outcome::Done
     }
 
-    /// A node gets the turn if it has the newest versions, no running node has the turn, and no
-    /// restart with these versions has failed.
+    /// Returns whether a node may restart a volume's consumers now. It may if it has the newest
+    /// versions, no other running node is restarting them, and no restart with these versions has
+    /// failed on another node.
     fn may_restart(&self, node: NodeId, own: &VolumeUse) -> bool {
         let blocks = |(other, theirs): (NodeId, &VolumeUse)| match theirs.restart {
             Restart::Granted => other != node && self.is_ready(other),
@@ -113,7 +115,8 @@ impl State {
         self.shows_newest(own) && !self.volume_uses(&own.volume).any(blocks)
     }
 
-    /// Returns whether a node's volume shows only versions that its service should have now.
+    /// Returns whether a volume on a node contains only the versions that its service should have
+    /// now.
     pub(super) fn shows_newest(&self, one: &VolumeUse) -> bool {
         let Some(service) = self.service_named(&one.volume) else { return false };
         let is_expected = |held: &HeldVersion| {
@@ -131,12 +134,12 @@ impl State {
         self.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
     }
 
-    /// Returns a node's host name, or its ID if it was removed.
+    /// Returns a node's hostname, or its ID if the node was removed.
     pub fn node_name(&self, node: NodeId) -> String {
         self.node(node).map_or_else(|| node.to_string(), |node| node.hostname.clone())
     }
 
-    /// Returns the nodes on which a service has a task that has not ended.
+    /// Returns the nodes on which a service has a task that has not exited.
     pub fn nodes_running(&self, service: &Service) -> BTreeSet<NodeId> {
         let tasks = self.tasks.of_service(service.id);
         tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node).collect()

@@ -115,7 +115,8 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
             }
             _ => Err(Fault::Arguments),
         },
-        // The evaluator handles these itself.
+        // These functions need short-circuiting or external lookups, so the evaluator handles them
+        // itself.
         Function::And | Function::Or | Function::Secret | Function::Config | Function::Env => {
             Err(Fault::Arguments)
         }

@@ -12,7 +12,8 @@ use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
 const STEP: usize = 64;
 /// The maximum number of comparisons in a map lookup.
 const LOOKUP_STEPS: usize = 32;
-/// Escaping a byte costs this many times as much as copying it, and may produce several bytes.
+/// The cost of escaping one byte, relative to the cost of copying it. One byte may expand to
+/// several.
 const ESCAPE_COST: usize = 16;
 
 /// The control flow after evaluating a node.
@@ -32,7 +33,7 @@ pub(super) struct Run<'a, 'b> {
     out: Vec<u8>,
     work: &'a WorkBudget,
     depth: usize,
-    /// The current line number.
+    /// The line being evaluated, for error messages.
     line: u32,
 }
 

@@ -33,12 +33,13 @@ pub(super) enum Kind {
     Close,
 }
 
-/// The token limit. A syntax tree uses about a hundred times as much memory as its tokens.
+/// The maximum number of tokens in a template. A syntax tree uses about a hundred times as much
+/// memory as its tokens.
 const TOKENS_MAX: usize = 65_536;
 
 /// The result of scanning an action.
 struct Action {
-    /// `None` for a comment.
+    /// The action's tokens, or `None` if the action is a comment.
     tokens: Option<Vec<Token>>,
     /// Whether the whitespace after the action is trimmed.
     trims: bool,

@@ -1,5 +1,5 @@
-//! Transfers pages of audit records between nodes. It encodes them as messages, reads them from
-//! this node's files, and requests them from workers over their sessions.
+//! Transfers pages of audit records between nodes. This module reads pages from this node's files,
+//! encodes them as messages, and requests pages from workers over their sessions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,21 +22,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The name of the log of file opens, which every node has.
+/// The name of the audit log that records each time a secret file is opened. Every node has one.
 pub const OPENS: &str = "opens";
 /// The maximum number of records per page.
 pub const PAGE_RECORDS_MAX: u32 = 256;
 /// The maximum number of requests queued for one worker.
 const QUEUED_REQUESTS_MAX: usize = 16;
 
-/// Pages are read one at a time, so that audit queries use at most one CPU. Root on this node
-/// bypasses the limit.
+/// A semaphore that allows one page read at a time, so that audit queries use at most one CPU. The
+/// root user on this node bypasses the limit.
 static READING: Semaphore = Semaphore::const_new(1);
 
-/// The records on this node's disk.
+/// The audit logs on this node's disk.
 #[derive(Clone)]
 pub struct Files {
-    /// Empty on a worker.
+    /// The manager's audit logs. On a worker, this contains no logs.
     pub audit: Audit,
     pub opens: PathBuf,
 }
@@ -54,7 +54,7 @@ impl Files {
             files.read(asked)
         });
         let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
-        read.map_err(|error| Status::data_loss(format!("cannot read its audit records: {error}")))
+        read.map_err(|error| Status::data_loss(format!("cannot read the audit log: {error}")))
     }
 
     fn read(&self, asked: v1::AuditPageRequest) -> io::Result<v1::AuditPage> {
@@ -103,7 +103,7 @@ fn object(id: String) -> v1::AuditObject {
 }
 
 /// Encodes a record, including the names of removed objects. The manager that received the query
-/// redacts those that the reader may not see.
+/// redacts any names that the caller may not see.
 fn record_to(record: Record) -> v1::AuditRecord {
     let (call, address, client) =
         (record.call().to_owned(), record.address(), record.actor.client.as_deref());
@@ -114,8 +114,8 @@ fn record_to(record: Record) -> v1::AuditRecord {
             removed.map(|one| (one.kind.to_string(), one.name.clone())).unwrap_or_default();
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
-    // If there is no caller, list the nodes that received certificates to show what the record is
-    // about.
+    // If the record has no caller, list the nodes that received certificates, so that the reader
+    // can see what the record is about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
     let issued = issued.filter_map(|one| match &one.facts.subject {
         Subject::Node { id, .. } => Some(object(id.clone())),
@@ -173,8 +173,8 @@ fn open_to(OpenLogEntry { number, at, what, times }: OpenLogEntry) -> v1::AuditR
     })
 }
 
-/// Strips every field that does not apply to an open, so that a worker cannot forge a record of a
-/// user's call.
+/// Strips every field that does not belong in a file-open record, so that a worker cannot forge a
+/// record of a user's API call.
 pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
     let objects = objects.into_iter().take(1).map(|one| object(one.id)).collect();
@@ -205,7 +205,7 @@ pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
             error: status.message().to_owned(),
             ..v1::AuditPage::default()
         };
-        // If the receiver is gone, the request stream is about to end.
+        // Ignore a failed send: it means that the session is closing, which also ends this loop.
         pages.send(files.page(question, false).await.unwrap_or_else(failed)).await.ok();
     }
     Ok(())
@@ -233,7 +233,7 @@ impl Relay {
         node: NodeId,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let gone = || Status::unavailable("it has no session with the leader");
+        let gone = || Status::unavailable("the node has no session with the leader");
         let (worker, (answer, answered)) = (self.0.lock().get(&node).cloned(), oneshot::channel());
         worker.ok_or_else(gone)?.send((asked, answer)).await.map_err(|_| gone())?;
         answered.await.map_err(|_| gone())

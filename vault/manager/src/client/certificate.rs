@@ -43,7 +43,9 @@ pub async fn certify(
 ) -> Result<(Credentials, Claim), CertifyError> {
     let known = request_certificate(addr, tls.client(), own).await;
     let chain = match known {
-        // Probe on any error, because an untrusted client only finds out at the end of a handshake.
+        // In TLS 1.3, a rejected client certificate is only reported after the handshake and can
+        // look like any other error. So after any error, check whether the server still trusts this
+        // node.
         Err(_)
             if matches!(is_trusted_by_server(tls.client(), addr, ANY_MANAGER).await, Ok(false)) =>
         {

@@ -18,7 +18,7 @@ use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_proto::v1::peers_client::PeersClient;
-use coffer_raft::carried_from;
+use coffer_raft::data_keys_from;
 use coffer_storage::diskkey::Locked;
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::node::Membership;
@@ -34,14 +34,14 @@ pub struct Admitted {
     pub recovery_epoch: u32,
     pub membership: MemberList,
     pub keys: ExportedKeys,
-    /// Present while autolock is on.
+    /// The unlock key and its version, if autolock is on.
     pub locked: Option<Locked>,
 }
 
 /// A reply to a probe, before its sender is authenticated.
-pub struct Probed {
+pub struct ProbeResult {
     pub node: NodeId,
-    /// The address that the sender announces, or empty.
+    /// The address that the sender announces, or an empty string if it announces none.
     pub addr: String,
     pub recovery_epoch: u32,
     pub has_leader: bool,
@@ -57,10 +57,11 @@ fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 
 /// Asks another manager for the data keys.
 pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<ExportedKeys, Status> {
-    carried_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
+    data_keys_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
 }
 
-/// Asks another manager to issue this manager's certificate. It appears in the node's record.
+/// Asks another manager to issue a certificate for this manager. The certificate is not returned,
+/// but stored in this manager's node record.
 pub async fn renew(
     dialer: &Dialer,
     node_id: &str,
@@ -92,19 +93,19 @@ pub async fn admit(
         raft_id: answer.raft_id,
         recovery_epoch: answer.recovery_epoch,
         membership: members_from(answer.membership)?,
-        keys: carried_from(answer.keys)?,
+        keys: data_keys_from(answer.keys)?,
         locked,
     })
 }
 
-/// Announces this manager's address, and asks which of these members were removed.
+/// Announces this manager's address to a peer, and asks which of `members` have been removed.
 pub async fn probe(
     channel: Channel,
     own: Membership,
     addr: String,
     rollovers: &[Rollover],
     members: Vec<(NodeId, u64)>,
-) -> Result<Probed, Status> {
+) -> Result<ProbeResult, Status> {
     let members = members.into_iter().map(|(id, raft_id)| v1::ListedManager {
         node_id: id.to_string(),
         raft_id,
@@ -119,7 +120,7 @@ pub async fn probe(
     };
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let answer = client.probe(request).await?.into_inner();
-    Ok(Probed {
+    Ok(ProbeResult {
         node: NodeId::parse(&answer.node_id).map_err(|_| invalid("node ID"))?,
         addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
         recovery_epoch: answer.recovery_epoch,
@@ -178,12 +179,12 @@ pub fn listed_to(one: &ListedManager) -> v1::ListedManager {
     v1::ListedManager { node_id, raft_id: one.raft_id, addr, keys }
 }
 
-/// Checks that a peer is running, and returns its clock.
+/// Checks that a peer is running. The response includes the peer's current time.
 pub(crate) async fn hello(dialer: &Dialer, node_id: &str) -> Result<v1::HelloResponse, Status> {
     Ok(client(dialer, node_id).hello(v1::HelloRequest {}).await?.into_inner())
 }
 
-/// Streams the service logs that another manager can reach.
+/// Streams service logs through another manager, from the tasks that it can reach.
 pub async fn logs(
     dialer: &Dialer,
     node_id: &str,
@@ -193,8 +194,8 @@ pub async fn logs(
     Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
 }
 
-/// Returns a client for another manager's audit log. It shares the lane for task output, so it does
-/// not delay other calls.
+/// Returns a client for reading another manager's audit log. It uses the same connection as task
+/// output, so that large responses do not delay other calls.
 pub fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
     ManagersClient::new(dialer.channel(node_id, Lane::Output))
 }
@@ -203,14 +204,14 @@ pub fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub term: u64,
-    /// The leader that the manager follows. This is its own ID if it is the leader and can reach a
-    /// majority.
+    /// The node ID of the leader that the manager follows. If the manager is itself the leader and
+    /// can reach a majority, this is its own ID.
     pub leader_id: String,
     pub last_index: u64,
     pub followers: BTreeMap<String, Follower>,
-    /// Warnings that only this manager can detect.
+    /// Warnings that only the reporting manager can detect.
     pub warnings: Vec<Warning>,
-    /// The last lock version that the manager has applied to its disk.
+    /// The latest version of the autolock setting that the manager has applied to its disk.
     pub lock_version: u32,
 }
 

@@ -1,6 +1,6 @@
-//! Publishes each manager's audit heads once a minute, if they have moved. At startup they are
-//! published immediately if the files do not match the last published heads, which means that they
-//! were modified while the manager was down.
+//! Publishes the heads of this manager's audit chains once a minute, if they have changed. At
+//! startup, the heads are published immediately if the audit files do not match the last published
+//! heads, because that means the files were modified while the manager was down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::{Controller, Next};
 use crate::manager::Manager;
 use crate::manager::audit::{PublishError, published};
 
-/// The publishing interval. Records newer than this could be truncated without detection.
+/// The interval for publishing the heads. Records written since the last publication could be
+/// removed without detection.
 const PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]

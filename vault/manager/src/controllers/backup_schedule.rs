@@ -32,7 +32,7 @@ use crate::recovery::backup::{Header, Lock, LockError, SaveError, save, write};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The first line of every age file.
 const AGE: &[u8] = b"age-encryption.org/v1\n";
-/// The start of a stanza. There is one for each recipient.
+/// The start of a recipient stanza in an age header. There is one stanza for each recipient.
 const STANZA: &[u8] = b"\n-> X25519 ";
 /// The maximum size of a file's header, including all recipient stanzas.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
@@ -45,9 +45,9 @@ pub enum ScheduledBackupError {
     Save(#[from] SaveError),
     #[error(transparent)]
     Lock(#[from] LockError),
-    #[error("{what} {path}: {source}")]
+    #[error("{what} {path} failed: {source}")]
     Io { what: &'static str, path: String, source: io::Error },
-    #[error("{path} is writable by other users: chmod go-w {path}")]
+    #[error("{path} is writable by other users; run 'chmod go-w {path}'")]
     Open { path: String },
     #[error("not enough space in {path}: {free} bytes are free, but {needed} are needed")]
     Space { path: String, free: u64, needed: u64 },
@@ -115,8 +115,8 @@ async fn assign_next(manager: &Manager, view: &View) {
     }
 }
 
-/// Writes a backup and reports the result, retrying the report as long as the assignment is
-/// current.
+/// Writes a backup and reports the result to the cluster. A failed report is retried for as long as
+/// the backup is still assigned to this manager.
 async fn back_up_and_report(
     manager: &Manager,
     asked: PendingBackup,
@@ -124,7 +124,7 @@ async fn back_up_and_report(
 ) -> Result<(), ScheduledBackupError> {
     let outcome = make(manager, schedule).await;
     if let Ok(made) = &outcome {
-        tracing::info!(file = %made.path.display(), bytes = made.bytes, "backup made");
+        tracing::info!(file = %made.path.display(), bytes = made.bytes, "scheduled backup completed");
     }
     let summary = outcome.as_ref().map(|made| (made.index, made.bytes));
     let summary = summary.map_err(ToString::to_string);
@@ -184,7 +184,7 @@ fn make_file(
         Ok(bytes)
     });
     let bytes = made.inspect_err(|_| {
-        // Any leftover file is replaced by the next backup.
+        // Ignore a failure, because the next backup replaces any leftover temporary file.
         fs::remove_file(&draft).ok();
     })?;
     // Prune only after the new backup is complete.
@@ -239,8 +239,8 @@ fn write_draft(
         }
         Err(_) | Ok(()) => {}
     }
-    // Anything at this path now was put there by someone else. `create_new` does not follow
-    // symlinks.
+    // Use `create_new`, which does not follow symlinks. The old file was just removed, so anything
+    // at this path now was created by another process.
     let file = File::options().write(true).create_new(true).open(draft);
     let file = file.map_err(failed("creating", draft))?;
     let out = BufWriter::new(&file);

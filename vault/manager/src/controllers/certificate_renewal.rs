@@ -51,8 +51,8 @@ impl Controller for CertificateRenewal {
 /// Renews the certificate if it is due, and returns the delay until the next check. The delay is
 /// always short, because clocks can be changed and machines can be suspended.
 async fn renew_if_due(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
-    // Use the active certificate rather than the node's record, since a crash may have left them
-    // different.
+    // Check the certificate that is in use rather than the one in the node's record, because the
+    // two can differ after a crash.
     let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
     let own = manager.node_id().to_string();
     let members = manager.consensus().raft_status().members;

@@ -1,5 +1,5 @@
-//! Periodically measures the other managers' clocks, for `coffer status` and the metrics. This
-//! controller makes no decisions based on them.
+//! Periodically measures the other managers' clock offsets, for `coffer status`, the metrics and
+//! certificate renewal. This controller only records the offsets and does not act on them.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Rotates the join tokens after a manager leaves, once that manager has no data key that could
-//! decrypt the new ones. Runs on the leader. The other pending actions are handled by
-//! `super::data_key_rotation`.
+//! Rotates the join tokens after a manager leaves. The rotation waits for a new data key, so that
+//! the former manager cannot decrypt the new tokens. Runs on the leader. The other pending actions
+//! are handled by `super::data_key_rotation`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Keeps this manager's record up to date with its address, version and machine. Raft does not
-//! depend on the record: peers learn a new address from this manager's probes.
+//! Keeps this manager's node record up to date with its address, version and machine details. Raft
+//! does not depend on the record, because peers learn a new address from this manager's probes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,18 +17,20 @@ use crate::manager::{CallError, Manager};
 
 /// The delay between announcement attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How many probes may fail to confirm a new address before the log reports it.
+/// The number of probes that may fail to confirm a new address before a warning is logged.
 const PROBES: usize = 3;
 
-/// Announces what has changed about this manager after a restart: its address (if `place` has one),
-/// version or hostname. After that, it keeps reporting whether the Docker Engine is responding.
+/// Updates this manager's node record after a restart if its address, version or hostname has
+/// changed. An empty address in `description` keeps the recorded one. Afterward, updates the record
+/// whenever the Docker Engine stops or starts responding.
 pub async fn announce(
     manager: Arc<Manager>,
-    mut place: ManagerDescription,
+    mut description: ManagerDescription,
     mut silence: watch::Receiver<Option<Timestamp>>,
 ) {
     let mut warned = false;
-    let (id, given, machine) = (manager.node_id(), place.addr.clone(), place.machine.take());
+    let (id, given, machine) =
+        (manager.node_id(), description.addr.clone(), description.machine.take());
     loop {
         let known = match manager.read().await {
             Ok(view) => view.state.node(id).cloned(),
@@ -47,11 +49,12 @@ pub async fn announce(
             continue;
         }
         let engine_silent_since = *silence.borrow_and_update();
-        place.machine = machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
-        place.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
-        let is_known = place.is_recorded_in(&node)
+        description.machine =
+            machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
+        description.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
+        let is_known = description.is_recorded_in(&node)
             || manager
-                .act(Action::Node(NodeAction::DescribeManager(id, place.clone())))
+                .act(Action::Node(NodeAction::DescribeManager(id, description.clone())))
                 .await
                 .is_ok();
         if !is_known {
@@ -62,7 +65,8 @@ pub async fn announce(
     }
 }
 
-/// Waits for the engine's status to change. Returns `false` if it never will.
+/// Waits for the Docker Engine's status to change. Returns `false` if the status can no longer
+/// change.
 async fn wait_for_engine_change(
     manager: &Manager,
     silence: &mut watch::Receiver<Option<Timestamp>>,
@@ -76,10 +80,11 @@ async fn wait_for_engine_change(
     }
 }
 
-/// Returns whether a peer has seen this manager's key at an address. A lone manager's address is
-/// assumed to be correct.
+/// Returns whether a peer has confirmed that this manager is reachable at `addr`. If there are no
+/// peers, the address is assumed to be correct.
 async fn is_reachable(manager: &Manager, addr: &str) -> bool {
-    // Peers verify an address in the background, and report it in their next reply.
+    // Probe several times, because a peer verifies a new address in the background and only reports
+    // the result in its next reply.
     for _ in 0..PROBES {
         manager.probe_peers().await;
         if manager.peers().is_empty() || manager.probes().is_dialed_at(manager.node_id(), addr) {
@@ -97,7 +102,7 @@ fn warn_of_wrong_address(manager: &Manager, addr: &str) {
             "{addr} is the address of manager {other}. Give each manager its own --advertise-addr"
         ),
         None => tracing::warn!(
-            "the other managers cannot reach this one at {addr}. Check --advertise-addr, and that the port is open to them"
+            "the other managers cannot reach this manager at {addr}. Check --advertise-addr, and make sure that they can connect to the port"
         ),
     }
 }
@@ -109,7 +114,7 @@ pub fn warn_if_address_not_local(manager: &Manager) {
     if let Some(addr) = addr.filter(|addr: &SocketAddr| !address::is_local(addr.ip())) {
         tracing::warn!(
             %addr,
-            "the other managers know this one by an address that this machine does not have. If it moved, start it with --advertise-addr"
+            "this manager's recorded address does not belong to this machine. If the address has changed, restart the manager with --advertise-addr"
         );
     }
 }

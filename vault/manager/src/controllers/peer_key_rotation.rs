@@ -1,7 +1,8 @@
 //! Replaces this manager's peer key after each renewal of its certificate.
 //!
-//! The new key is written to disk, then announced, then used once the leader confirms that every
-//! voter has flushed it, and only then is the old key dropped. Each step can be repeated.
+//! The new key is written to disk and then announced. It is used once the leader confirms that
+//! every voter has stored the announcement, and only then is the old key deleted. Each step is safe
+//! to repeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl Controller for PeerKeyRotation {
         if !own_seat(manager, &view.state).is_changing_key() {
             return Ok(Next::Change);
         }
-        // A manager that replays its log passes through key changes that finished long ago.
+        // Check again with an up-to-date view. While a manager replays its log, it passes through
+        // key changes that finished long ago.
         let seat = own_seat(manager, &manager.read().await?.state);
         let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
         let own = manager.membership();
@@ -60,7 +62,8 @@ fn own_seat(manager: &Manager, state: &State) -> Seat {
     node.map(|node| node.seat).unwrap_or_default()
 }
 
-/// Does this manager's part of the next step, and returns the change that records it.
+/// Performs this manager's next step in the key rotation, and returns the change that records the
+/// step in the cluster state.
 async fn advance(manager: &Arc<Manager>, seat: Seat) -> Result<Option<SeatChange>, PeerKeyError> {
     if !seat.is_changing_key() {
         return Ok(None);

@@ -1,6 +1,7 @@
-//! Probes this manager's peers when it starts, while it has no leader, and while it is being
-//! demoted. That is how it learns of removals and new addresses that it missed, including its own
-//! removal. The leader also probes silent learners, which may have missed its new address and key.
+//! Probes the other managers when this manager starts, while it has no leader, and while it is
+//! being demoted. From the replies, it learns about address changes and removals that it missed,
+//! including its own removal. The leader also probes unresponsive learners, which may have missed a
+//! change to the leader's address or key.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -18,8 +19,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pause between probes while there is no leader.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until consensus stops, or until this manager's removal is certain. Returns `true` in the
-/// second case.
+/// Probes peers until consensus stops or this manager's removal is confirmed. Returns `true` if the
+/// manager was removed.
 pub async fn until_removed(manager: &Manager) -> bool {
     let mut leads = manager.consensus().leads();
     tokio::select! {
@@ -42,8 +43,9 @@ async fn call_silent_learners(manager: &Manager) -> Infallible {
 
 async fn watch(manager: &Manager) {
     if !manager.dialer().is_raft_started() {
-        // A manager that was removed while this one was offline still has a key that is accepted
-        // here. Silence never blocks, though: a majority must be able to serve.
+        // Probe the peers before starting Raft, because this manager still accepts the key of any
+        // manager that was removed while it was offline. The wait is limited, so that a majority
+        // can start serving even if some peers never respond.
         timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
         manager.dialer().start_raft();
     }
@@ -78,8 +80,8 @@ async fn hear_from_all_peers(manager: &Manager) {
             peers.extend(reply.peer);
             addresses.insert(reply.addr);
         }
-        // Also wait for peers that were reported as removed. Otherwise a malicious peer could end
-        // the wait by reporting everyone.
+        // Also wait for peers that were reported as removed. Otherwise, a malicious peer could end
+        // the wait early by reporting that all the others were removed.
         if manager.peers().iter().all(|peer| peers.contains(&peer.raft_id)) {
             return;
         }
@@ -94,7 +96,8 @@ fn demotion(manager: &Manager) -> Option<Demotion> {
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let (own, members) = (manager.membership().raft_id, manager.consensus().raft_status().members);
-    let keeps_vote = members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_going);
+    let keeps_vote =
+        members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_losing_vote);
     let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
     is_removal_certain(
         &manager.credible(replies.to_vec()),
@@ -119,10 +122,10 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
     }
 }
 
-/// Builds the warning for unreachable peers. Only a non-voter is advised to leave, because a
-/// voter's disk may be needed for a majority.
+/// Builds the warning that no peer is reachable. The advice to leave the cluster is only given to a
+/// non-voter, because a voter may be needed to restore a majority.
 fn no_answer(is_voter: bool) -> String {
-    let mut text = "no other manager is reachable. Start them. If they have moved, point this one at one of them by starting it with --manager-addr IP:PORT".to_owned();
+    let mut text = "no other manager is reachable. Start them. If their addresses have changed, restart this manager with --manager-addr IP:PORT, using one of the new addresses".to_owned();
     if !is_voter {
         text.push_str(". If all of them were replaced and the cluster is healthy without this node, run 'coffer swarm leave --force' here and join again");
     }

@@ -1,5 +1,6 @@
-//! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
-//! records which managers are down. `coffer_core::node::membership` decides the steps.
+//! Changes the Raft membership, one step at a time, until it matches the managers' node records,
+//! and records which managers are down. Runs on the leader. `coffer_core::node::membership` decides
+//! which steps to take.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -76,10 +77,11 @@ impl Controller for RaftMembership {
     }
 }
 
-/// Takes the first step that succeeds, and returns whether there was one.
+/// Tries the pending membership changes until one succeeds. Returns whether a change was made.
 async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     let consensus = manager.consensus();
-    // The order matters: the membership must be at least as new as the records.
+    // Read the state before the Raft status, so that the membership is at least as recent as the
+    // node records.
     let view = manager.read().await?;
     let standing = consensus.raft_status();
     if !standing.is_leader || !standing.is_membership_committed {
@@ -102,9 +104,9 @@ where
     let mut result = Ok(false);
     for step in membership_view.steps() {
         if changes_voters(&step) {
-            // Nothing may wait between this round and the step. Reading the membership view or a failed step
-            // can take seconds, and a voter that has died since would leave the new set without a
-            // majority.
+            // Send heartbeats immediately before the step, with no waiting in between. Reading the
+            // state or trying an earlier step can take seconds, and a voter that has failed since
+            // then could leave the new voter set without a majority.
             let responsive = heartbeat_round().await;
             for member in &mut membership_view.members {
                 member.is_responsive = responsive.contains(&member.raft_id);
@@ -148,8 +150,9 @@ async fn take(
             MemberChange::SetVoters(voters)
         }
         MembershipStep::AddLearner(one) => {
-            // Once a node has answered with its key, its files are in place and it will not ask to
-            // be admitted again. Before that, it may come back with another key and an empty disk.
+            // Add the node only after it has responded with its peer key, which shows that its
+            // files are in place and that it will not ask to be admitted again. Until then, it
+            // could restart with a different key and an empty disk.
             let addr = manager.dialer().verified_address(one.raft_id);
             let addr = addr.unwrap_or_else(|| one.addr.clone());
             if manager.key_at(&addr).await != one.seat.peer_key {
@@ -168,7 +171,8 @@ async fn take(
             let mut members = membership_view.members.iter();
             let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
             if change == SeatChange::StartDemotion && is_silent {
-                // It gets no heartbeats after this, and `node rm` needs to know that it is down.
+                // Mark the unresponsive manager as down now. It gets no more heartbeats once the
+                // demotion starts, and `node rm` needs to know that it is down.
                 manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
             }
             manager.act(Action::Node(NodeAction::ChangeSeat(id, raft_id, change))).await?;
@@ -179,7 +183,8 @@ async fn take(
 }
 
 impl RaftMembership {
-    /// Records which members are reachable. Sessions provide this for all other nodes.
+    /// Records which Raft members are reachable. For all other nodes, their sessions provide this
+    /// information.
     async fn report(&mut self, manager: &Manager, state: &State, standing: &RaftStatus) {
         let learners = standing.members.iter().filter(|member| !member.is_voter);
         let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
@@ -207,7 +212,8 @@ impl RaftMembership {
         if node.id != manager.node_id() && silent >= MANAGER_SILENT_MS {
             return Some(NodeStatus::Down);
         }
-        // A new leader has heard from no one yet. A manager that is leaving reports itself down.
+        // Report a member as ready only once it has responded to this leader. Skip a manager that
+        // is being demoted, because it reports itself as down when it leaves.
         (member.matched.is_some() && node.seat.demotion.is_none()).then_some(NodeStatus::Ready)
     }
 }
@@ -249,8 +255,8 @@ mod tests {
         MembershipView { leader: 1, members, records, ..MembershipView::default() }
     }
 
-    /// Returns the steps that are tried if each one fails, and one voter is dead from the start or
-    /// dies during the first attempt.
+    /// Returns the steps that are attempted when every attempt fails. The voter `victim` is down
+    /// from the start if `is_dead` is set, and otherwise goes down during the first attempt.
     async fn attempts(
         membership_view: MembershipView,
         victim: u64,
@@ -270,14 +276,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn voter_is_kept_if_another_died_before_the_step() {
+    async fn demotion_waits_if_another_voter_is_already_down() {
         let removal = MembershipStep::SetVoters([1, 2].into());
         assert_eq!(attempts(voters(3, &[3]), 2, false).await, [removal]);
         assert_eq!(attempts(voters(3, &[3]), 2, true).await, []);
     }
 
     #[tokio::test]
-    async fn voter_is_kept_if_another_died_during_a_step() {
+    async fn demotion_stops_if_another_voter_fails_midway() {
         let first = MembershipStep::SetVoters([1, 3].into());
         assert_eq!(attempts(voters(3, &[2, 3]), 2, false).await, [first]);
     }

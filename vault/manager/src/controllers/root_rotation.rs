@@ -1,9 +1,9 @@
 //! Keeps this manager's trusted roots up to date and, on the leader, drives root CA rotation.
 //!
-//! The state says which roots each node should trust and whether it should renew its certificate.
-//! Each manager follows that on its own. The leader checks the nodes' progress and proposes the
-//! next step. A step has no effect if another one was applied first, so a new leader can resume
-//! from the state.
+//! The cluster state specifies which roots each node should trust and whether it should renew its
+//! certificate. Each manager applies these instructions to itself. The leader checks the nodes'
+//! progress and proposes the next step. A step has no effect if another one was applied first, so a
+//! new leader can safely resume a rotation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::manager::{CallError, Manager};
 /// The retry delay, which is also the polling interval during a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// An error from following or driving a root rotation.
+/// An error from applying or driving a root rotation.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     #[error(transparent)]
@@ -35,7 +35,8 @@ pub enum FollowError {
     Renew(#[from] RenewError),
 }
 
-/// Follows the cluster's roots, and on the leader drives their rotation.
+/// The controller that updates this manager's trusted roots and, on the leader, drives root
+/// rotation.
 pub struct RootRotation;
 
 impl Controller for RootRotation {
@@ -56,14 +57,15 @@ impl Controller for RootRotation {
     ) -> Result<Next, FollowError> {
         let look = Throttle::begin();
         deny_old_roots(manager, &view.state);
-        let is_quiet = is_quiet(manager, &view.state);
+        let is_up_to_date = is_up_to_date(manager, &view.state);
         let rest = look.end();
-        if is_quiet {
+        if is_up_to_date {
             rest.take().await;
             // Keep polling, because a renewal that started earlier may reinstall the old roots.
             return Ok(Next::Within(Duration::from_secs(5)));
         }
-        // A manager that replays its log passes through roots that were retired long ago.
+        // Use an up-to-date view. While a manager replays its log, it passes through roots that
+        // were retired long ago.
         let followed = follow(manager, &manager.read().await?.state).await;
         let driven = if leads { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
@@ -81,8 +83,9 @@ fn deny_old_roots(manager: &Manager, state: &State) {
     manager.tls().deny_roots(denied.map(|pin| KeyDigest::from_bytes(pin.0)).collect());
 }
 
-/// Returns whether this manager has nothing to do.
-fn is_quiet(manager: &Manager, state: &State) -> bool {
+/// Returns whether no rotation is in progress and this manager's roots and certificate are up to
+/// date.
+fn is_up_to_date(manager: &Manager, state: &State) -> bool {
     let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
     let instructions = state.trust_update_for(manager.node_id());
     let is_done = |instructions: TrustInstructions| {
@@ -93,8 +96,9 @@ fn is_quiet(manager: &Manager, state: &State) -> bool {
     !rotates && instructions.is_none_or(is_done)
 }
 
-/// Returns whether this manager's certificate is no longer valid and its record has a different
-/// one. That happens if it stopped before saving a new key and the old root has since been retired.
+/// Returns whether this manager's certificate is no longer valid and its node record has a
+/// different one. This happens if the manager stopped before saving a new key and the old root has
+/// since been retired.
 fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     let chain = manager.tls().chain();
     let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
@@ -111,7 +115,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
     let id = manager.node_id();
     let Some(instructions) = state.trust_update_for(id) else { return Ok(()) };
     if instructions.bundle != *manager.tls().roots() {
-        own_certificate::retrust(manager, instructions.bundle).await?;
+        own_certificate::replace_trusted_roots(manager, instructions.bundle).await?;
         tracing::info!("this manager's trusted roots changed");
     }
     if let Some(ack) = instructions.ack {
@@ -139,7 +143,7 @@ fn ignore_stale_step(done: Result<(), CallError>) -> Result<(), CallError> {
     }
 }
 
-/// Takes the leader's next step.
+/// Proposes the next step of the rotation in progress, if one is due. Runs on the leader.
 async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let view = manager.read().await?;
     let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
@@ -149,7 +153,11 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     match outlook.step {
         RotationAction::Wait => {}
         RotationAction::Enter(phase) => {
-            tracing::info!(?phase, stale = outlook.stale.len(), "the root rotation continues");
+            tracing::info!(
+                ?phase,
+                stale = outlook.stale.len(),
+                "the root rotation is entering a new phase"
+            );
             step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
         RotationAction::Renew(nodes) => {

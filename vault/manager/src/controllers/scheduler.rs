@@ -17,8 +17,8 @@ use crate::manager::{CallError, Manager};
 /// The controller that places tasks and replaces those that exit.
 #[derive(Default)]
 pub struct Scheduler {
-    steady: clock::Steady,
-    /// Whether a value change on its own can require task changes.
+    steady: clock::ClusterClock,
+    /// Whether a change to a secret or config can, on its own, require task changes.
     is_about_values: bool,
 }
 
@@ -52,7 +52,7 @@ impl Controller for Scheduler {
             .await;
         if !plan.changes.is_empty() {
             manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
-            // Tasks that keep failing would otherwise keep a core busy.
+            // Pause before the next plan, or tasks that keep failing would keep a CPU core busy.
             rest.take().await;
             return Ok(Next::Now);
         }

@@ -1,7 +1,7 @@
-//! Fetches secret values from plugins, using Docker's secret plugin protocol. A manager fetches on
-//! request, and the leader also refreshes periodically if configured. The result is stored as a
-//! normal version. Only a caller who creates or rotates a secret waits for a plugin, and a plugin
-//! failure never affects tasks.
+//! Fetches secret values from plugins, using Docker's secret plugin protocol. A manager fetches a
+//! value on request, and the leader also refreshes it periodically if the secret is configured for
+//! that. The value is stored as a normal version. Only a caller who creates or rotates a secret
+//! waits for a plugin, and a plugin failure never affects tasks.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 pub enum PluginError {
     #[error("plugin \"{0}\" not found: it must listen on {1} on every manager")]
     NotFound(DriverName, String),
-    #[error("plugin \"{0}\"")]
+    #[error("cannot call plugin \"{0}\"")]
     Call(DriverName, #[source] LocalError),
     #[error("plugin \"{0}\" is not a secret provider")]
     Kind(DriverName),
@@ -95,7 +95,7 @@ pub async fn fetch(
     }
     let answer = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
     let answer: SecretResponse = answer.map_err(failed)?;
-    // The intermediate buffers are wiped when they are freed.
+    // The response buffers contain the secret value, but they are wiped when they are freed.
     if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
         return Err(PluginError::Refused(driver.clone(), error));
     }
@@ -153,7 +153,7 @@ impl Controller for SecretDrivers {
             *last = Instant::now();
             if let Err(error) = refresh(manager, &self.folder, *id, driver).await {
                 let text = chain(&error);
-                tracing::warn!(secret = %id, error = text, "a secret's driver failed: the secret keeps its value");
+                tracing::warn!(secret = %id, error = text, "cannot refresh a secret from its driver; keeping the current value");
                 failed = Some(error);
             }
         }
@@ -197,7 +197,7 @@ async fn refresh(
             return Ok(());
         }
     }
-    // A concurrent change takes precedence.
+    // Make the update conditional, so that a concurrent change to the secret takes precedence.
     let expected = Some(secret.meta.version_index);
     let next = NextVersion { reference: id.to_string(), value, expected };
     manager

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The controller that monitors canary tasks.
 #[derive(Default)]
 pub struct SecretRollout {
-    steady: clock::Steady,
+    steady: clock::ClusterClock,
     watched: CanaryTimers,
 }
 

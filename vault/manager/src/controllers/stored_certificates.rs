@@ -21,10 +21,11 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of bytes decrypted per batch, which is about a millisecond of work.
 const BATCH_BYTES: usize = 1 << 20;
-/// The minimum cost of a value, since each needs guarded memory from the kernel.
+/// The minimum number of bytes that a value counts toward a batch. Even a small value needs guarded
+/// memory from the kernel.
 const VALUE_COST_BYTES: usize = 16 << 10;
-/// Shorter values are not decrypted. A PEM certificate is longer than this, and most passwords are
-/// shorter.
+/// The minimum size of a value that is inspected. A PEM certificate is longer than this, and most
+/// passwords are shorter.
 const VALUE_BYTES_MIN: usize = 256;
 
 /// The controller that scans for stored certificates.
@@ -79,7 +80,8 @@ impl StoredCertificates {
         }
     }
 
-    /// Inspects an object's current version and returns the cost of doing so.
+    /// Looks for a certificate in an object's current version. Returns the number of bytes to count
+    /// toward the batch.
     fn inspect(&mut self, manager: &Manager, state: &State, class: Class, id: ObjectId) -> usize {
         let object = state.of_class(class).get(id);
         let version = object.and_then(|object| object.current_version());

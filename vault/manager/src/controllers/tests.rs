@@ -50,12 +50,12 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
         meters: Arc::default(),
         audit: coffer_audit::Settings::default(),
     };
-    let founding = ClusterInitOptions {
+    let options = ClusterInitOptions {
         hostname: "h".into(),
         addr: "192.0.2.1:2377".into(),
         ..ClusterInitOptions::default()
     };
-    let manager = Arc::new(init_cluster(folder.path(), founding, limits).await.unwrap());
+    let manager = Arc::new(init_cluster(folder.path(), options, limits).await.unwrap());
     let running = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
     let status = || manager.controllers().all().remove("failing").unwrap_or_default();
     let succeeded = async {

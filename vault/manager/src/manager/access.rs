@@ -1,4 +1,5 @@
-//! Access control requests: logins, the API root that clients pin, and value reads.
+//! Handles access control requests: logging in, managing the API root certificate that clients pin,
+//! and reading secret values.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +19,11 @@ use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 use coffer_pki::token::TokenSecret;
 
-use super::rate_limit::Limited;
-use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+use super::rate_limit::RateLimitKind;
+use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
-/// This many values take about as much space in the audit log as the rest of a record.
+/// The number of values that count as one read for rate limiting. They take about as much space in
+/// the audit log as the rest of the record.
 const VALUES_PER_READ: usize = 8;
 
 /// An error from obtaining a key, certificate or value for an API client.
@@ -37,26 +39,27 @@ pub enum AccessError {
     Issue(#[from] IssueError),
 }
 
-/// One version of a secret that was read.
+/// A decrypted version of a secret, as returned to a caller.
 pub struct ReadValue {
     pub secret: Arc<Versioned>,
     pub number: u32,
     pub value: Guarded,
 }
 
-/// A value comparison that counts as a wrong guess unless it is forgiven.
+/// A rate limit charge for comparing a value with a secret. It counts as a wrong guess unless it is
+/// refunded.
 #[must_use]
-pub struct Guess<'a> {
+pub struct GuessCharge<'a> {
     manager: &'a Manager,
     key: Option<LimitKey>,
 }
 
-impl Guess<'_> {
-    /// Refunds the guess, because the value was the current one or has become a new version that
-    /// appears in the audit log.
-    pub fn forgive(self) {
+impl GuessCharge<'_> {
+    /// Refunds the charge. Call this if the value matched the current version, or was stored as a
+    /// new version and so appears in the audit log.
+    pub fn refund(self) {
         if let Some(key) = self.key {
-            self.manager.rate_limits.give_back(Limited::Guesses, key);
+            self.manager.rate_limits.give_back(RateLimitKind::Guesses, key);
         }
     }
 }
@@ -69,8 +72,8 @@ pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<Lim
 }
 
 impl Manager {
-    /// Records a read in the log and then returns as many of the requested values as fit in one
-    /// response, along with the entry's index.
+    /// Records a read in the Raft log, and then returns as many of the requested values as fit in
+    /// one response, along with the index of the log entry.
     pub async fn read_values(
         &self,
         context: RequestContext,
@@ -96,9 +99,10 @@ impl Manager {
         let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
         let versions: Vec<_> = versions.filter(|version| named.insert(*version)).collect();
         if let Some(key) = limit_key(&context, &rights) {
-            // The limit protects the audit, so a long record counts as several.
+            // The rate limit protects the audit log from flooding, so a read of many values counts
+            // as several reads.
             (0..=versions.len() / VALUES_PER_READ)
-                .try_for_each(|_| self.count(Limited::Reads, key))?;
+                .try_for_each(|_| self.count(RateLimitKind::Reads, key))?;
         }
         let index =
             self.act_for(context, Action::Secret(SecretAction::Read(versions))).await?.index;
@@ -114,8 +118,8 @@ impl Manager {
         CodeDigest(code.digest(self.membership.cluster.as_str()))
     }
 
-    /// Creates a session for a key that an SSH key has signed. Attempts by unknown callers never
-    /// reach the log.
+    /// Creates a session for a session key that was signed with an SSH key. Attempts with an
+    /// unknown SSH key are rejected without writing to the Raft log.
     pub async fn log_in(
         &self,
         context: RequestContext,
@@ -126,29 +130,38 @@ impl Manager {
         let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
         let (step, policy) = (PolicyChange::Login { session, by, code }, view.state.policy());
         let identity = policy.identity_for_ssh_key(by, code, self.now()).map_err(Refusal::from)?;
-        self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
+        self.count(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, step).await
     }
 
-    /// Charges a call that is about to compare values with the current ones. It is charged in
-    /// advance, because a caller who disconnects early can still learn the result.
-    pub fn guess(&self, context: &RequestContext, rights: &Rights) -> Result<Guess<'_>, CallError> {
+    /// Charges the caller for one guess before a value is compared with a secret's current version.
+    /// The charge is made in advance, because a caller who disconnects early can still learn the
+    /// result.
+    pub fn guess(
+        &self,
+        context: &RequestContext,
+        rights: &Rights,
+    ) -> Result<GuessCharge<'_>, CallError> {
         let key = limit_key(context, rights);
-        key.map_or(Ok(()), |key| self.count(Limited::Guesses, key))?;
-        Ok(Guess { manager: self, key })
+        key.map_or(Ok(()), |key| self.count(RateLimitKind::Guesses, key))?;
+        Ok(GuessCharge { manager: self, key })
     }
 
     /// Returns the caller's remaining allowance for each rate limit. Root has no limits.
-    pub fn limits_left(&self, context: &RequestContext, rights: &Rights) -> Vec<(Limited, u64)> {
+    pub fn limits_left(
+        &self,
+        context: &RequestContext,
+        rights: &Rights,
+    ) -> Vec<(RateLimitKind, u64)> {
         let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
         let is_program = rights.session().is_some_and(|session| is_program(&session.key));
-        let all = [Limited::Reads, Limited::logins(is_program), Limited::Guesses];
+        let all = [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
         let left =
             |key| all.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())));
         limit_key(context, rights).into_iter().flat_map(left).collect()
     }
 
-    pub(super) fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {
+    pub(super) fn count(&self, what: RateLimitKind, key: LimitKey) -> Result<(), CallError> {
         Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
     }
 
@@ -163,7 +176,8 @@ impl Manager {
         }
     }
 
-    /// Generates an API root, either the first one or a replacement.
+    /// Generates an API root certificate and key, either for the first time or to replace the
+    /// current ones.
     pub async fn set_api_root(
         &self,
         context: RequestContext,
@@ -177,7 +191,7 @@ impl Manager {
             Plaintext::new(document.expose().to_vec()),
             Cluster::seal_context(cluster, Kind::ApiRootKey),
         );
-        for _ in 0..SEAL_TRIES {
+        for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
             let action = Action::Cluster(ClusterAction::SetApiRoot(
@@ -192,8 +206,8 @@ impl Manager {
         Err(CallError::from(Refusal::OldKey).into())
     }
 
-    /// Generates a key and a DER certificate with which this manager authenticates to API clients
-    /// under these names.
+    /// Generates this manager's API server key, and a DER certificate for it that is valid for
+    /// `names`.
     pub fn api_certificate(
         &self,
         cluster: &Cluster,

@@ -31,7 +31,7 @@ use coffer_tls::Tls;
 use tokio::time::timeout;
 
 use super::external::{self, ExternalError};
-use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// How long to wait for the manager join token to be rotated after a manager leaves.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ pub enum AdmitError {
     /// Matches Swarm's message, which never reveals which part of a token was wrong.
     #[error("A valid join token is necessary to join this cluster")]
     Token,
-    #[error("certificate request: {0}")]
+    #[error("invalid certificate request: {0}")]
     Csr(#[from] CsrError),
     #[error("the key in the certificate request belongs to another node")]
     KeyTaken,
@@ -99,11 +99,11 @@ pub struct Applicant<'a> {
     pub request: &'a [u8],
     pub token: &'a str,
     pub availability: Availability,
-    /// The feature level that the node supports, or `None` for a stock engine.
+    /// The feature level that the node supports, or `None` for a stock Docker Engine.
     pub level: Option<Level>,
 }
 
-/// The permission that a valid join token gives.
+/// The role and identity that a valid join token grants.
 struct JoinGrant {
     role: Role,
     /// The token's ID, unless it is one of the two default tokens.
@@ -145,8 +145,9 @@ pub(super) fn issue(
     issued(cluster, certificate, role, public)
 }
 
-/// Builds the chain that is sent to the node and stored in its record: the certificate, followed by
-/// the links from the current root to earlier ones.
+/// Builds the chain that is sent to the node and stored in its record. It consists of the node's
+/// certificate, followed by the cross-signed certificates that link the current root to earlier
+/// ones.
 fn issued(
     cluster: &Cluster,
     mut certificate: String,
@@ -194,7 +195,8 @@ impl Manager {
         let JoinGrant { role, token: further, returning } =
             self.verify_join_token(&view, cluster, token)?;
         if role == Role::Manager && level.is_none() {
-            // Reject it before a certificate is issued or a record is created.
+            // A Docker Engine cannot be a manager. Reject it before a certificate is issued or a
+            // record is created.
             return Err(AdmitError::Engine);
         }
         let pin = KeyPin(*public.digest().bytes());
@@ -203,8 +205,8 @@ impl Manager {
             return if is_same { Ok(known.id) } else { Err(AdmitError::KeyTaken) };
         }
         if let Some(token) = further.and_then(|id| view.state.tokens().get(id)) {
-            // The authoritative check uses the entry's time. This one keeps obvious failures out of
-            // the log.
+            // Reject an unusable token early, to keep the request out of the Raft log. The
+            // authoritative check happens when the entry is applied, using the entry's timestamp.
             let standing = token.status(view.state.clock());
             if standing != JoinTokenStatus::Good {
                 return Err(refuse_token(&Refusal::TokenWorthless { id: token.id, standing }));
@@ -259,8 +261,8 @@ impl Manager {
         Ok(id)
     }
 
-    /// Like `renew`, but for a node whose certificate is no longer valid. Its record determines
-    /// whether its key is sufficient.
+    /// Like `renew`, but for a node whose certificate is no longer valid. The node's record
+    /// determines whether it may authenticate with its key alone.
     pub async fn renew_expired(
         &self,
         id: NodeId,
@@ -280,8 +282,9 @@ impl Manager {
         Ok(id)
     }
 
-    /// Issues a certificate for a new key to a node that authenticated with `proven`, using the
-    /// role in its record. The record then accepts these two keys.
+    /// Issues a certificate for a node's new key, with the role in the node's record. `proven` is
+    /// the key that the node authenticated with. Afterward, the node may use either of the two
+    /// keys.
     pub async fn renew(
         &self,
         id: NodeId,
@@ -294,7 +297,7 @@ impl Manager {
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
         // Check the key first. Anyone with the root key can forge a certificate for any node, and
         // must not be able to use up that node's renewal allowance.
-        if !node.is_proven_by(proven) {
+        if !node.accepts_key(proven) {
             return Err(CallError::from(Refusal::KeyEnded { id }).into());
         }
         if !self.renewals.lock().may(id, self.now().secs()) {
@@ -327,7 +330,7 @@ impl Manager {
     ) -> Result<u64, AdmitError> {
         let kind = token_kind(role);
         let secret = TokenSecret::new(entropy::random());
-        for tries_left in (0..SEAL_TRIES).rev() {
+        for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let view = self.read().await?;
             let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
             let value = Plaintext::new(secret.expose().to_vec());
@@ -345,8 +348,8 @@ impl Manager {
         Err(CallError::from(Refusal::OldKey).into())
     }
 
-    /// Waits until no join token rotation is pending after a manager's departure, and returns a
-    /// view.
+    /// Waits until the join tokens have been rotated after a manager's departure, if such a
+    /// rotation is pending, and returns an up-to-date view.
     pub async fn settled(&self) -> Result<View, CallError> {
         let mut views = self.consensus.views();
         // The local view may be stale and miss a recent departure.
@@ -419,7 +422,7 @@ impl Manager {
     }
 }
 
-/// Returns the sealed value kind for a role's default token.
+/// Returns the `Kind` under which a role's default join token is sealed.
 fn token_kind(role: Role) -> Kind {
     match role {
         Role::Worker => Kind::WorkerToken,

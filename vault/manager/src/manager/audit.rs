@@ -14,7 +14,7 @@ use coffer_os::{entropy, fail_stop, simulation};
 use coffer_storage::folder::Folder;
 use coffer_storage::log::{LogKey, LogLocation, MarkFile};
 
-use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_TRIES};
+use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_ATTEMPTS};
 
 /// An error from publishing the audit heads.
 #[derive(Debug, thiserror::Error)]
@@ -57,14 +57,16 @@ pub fn checkpoint(state: &State, node: NodeId, key: &Plaintext) -> Option<String
         .sign(key)
 }
 
-/// Returns a report for each record number. The numbers come in groups of three, one per log.
+/// Returns a report on the audit chain at each record number. The numbers come in groups of three,
+/// one for each audit log.
 fn reports(audit: &Audit, numbers: &[u64]) -> io::Result<Vec<Report>> {
     let chains = Log::ALL.into_iter().cycle().zip(numbers);
     chains.filter_map(|(log, number)| Some(audit.chain(log)?.report(*number))).collect()
 }
 
 impl Manager {
-    /// Verifies all records, and reports on the chains at these record numbers.
+    /// Verifies all audit records, and returns a report on the audit chain at each of the given
+    /// record numbers.
     pub fn check_audit(
         &self,
         numbers: &[u64],
@@ -81,8 +83,8 @@ impl Manager {
         reports(&self.audit, numbers)
     }
 
-    /// Compares the chains with the heads that this manager last published. Returns `None` if there
-    /// is no audit log.
+    /// Compares the audit chains with the heads that this manager last published. Returns `None` if
+    /// there is no audit log.
     pub(crate) async fn audit_reports(
         &self,
         known: Option<&PublishedHeads>,
@@ -94,8 +96,8 @@ impl Manager {
         Ok(read.await??.try_into().ok())
     }
 
-    /// Publishes the heads if they have changed, so that an idle cluster writes nothing. Also sends
-    /// a checkpoint to the sinks.
+    /// Publishes the heads of the audit chains and sends a checkpoint to the audit sinks. Does
+    /// nothing if the heads have not changed, so that an idle cluster writes nothing.
     pub async fn publish_audit(&self) -> Result<(), PublishError> {
         let (node, keep_secs) = (self.node_id(), self.audit.keep_secs());
         let known = published(&self.read().await?.state, node);
@@ -121,7 +123,7 @@ impl Manager {
     /// Returns the key that signs checkpoints, creating it on first use.
     pub async fn audit_key(&self) -> Result<Plaintext, AccessError> {
         let place = Cluster::seal_context(self.membership.cluster, Kind::AuditKey);
-        for _ in 0..SEAL_TRIES {
+        for _ in 0..SEAL_ATTEMPTS {
             let view = self.read().await?;
             if let Some(cluster) =
                 view.state.cluster().filter(|cluster| cluster.audit.key.is_some())
@@ -164,12 +166,12 @@ mod tests {
             meters: Arc::default(),
             audit,
         };
-        let founding = ClusterInitOptions {
+        let options = ClusterInitOptions {
             hostname: "one".into(),
             addr: "127.0.0.1:1".into(),
             ..ClusterInitOptions::default()
         };
-        let manager = init_cluster(folder.path(), founding, limits).await.unwrap();
+        let manager = init_cluster(folder.path(), options, limits).await.unwrap();
         let publish = async || {
             manager.publish_audit().await.unwrap();
             manager.read().await.unwrap().state.index()

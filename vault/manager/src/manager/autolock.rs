@@ -1,7 +1,7 @@
-//! Autolock requests: turning it on or off, and creating and activating unlock keys.
+//! Handles autolock requests: turning autolock on or off, and creating and activating unlock keys.
 //!
-//! A new key is pending until its caller has shown it and activates it. `super::disk_lock` applies
-//! the active key to the disk.
+//! A new unlock key stays pending until the client has displayed it to the operator and activated
+//! it. `super::disk_lock` applies the active key to the disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use coffer_raft::Freshness;
 use coffer_storage::diskkey::Locked;
 use tokio::time::{Instant, sleep};
 
-use super::disk_lock::Locking;
+use super::disk_lock::DiskLock;
 use super::reports::{self, PeerReport};
-use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
-/// The interval for polling the other managers about their disks.
+/// The interval for asking the other managers whether they have updated their disks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error from an autolock request.
@@ -37,7 +37,7 @@ pub enum LockingError {
     Superseded,
     #[error(
         "this manager has not applied the autolock change to its disk yet; \
-         it keeps trying, and its log says what it is waiting for"
+         it will keep trying; see its log for the cause"
     )]
     DiskTimeout,
     #[error(transparent)]
@@ -60,12 +60,13 @@ pub(super) fn unlock_key() -> UnlockKey {
 
 impl Manager {
     /// Returns this manager's disk lock state.
-    pub fn locking(&self) -> &Locking {
+    pub fn locking(&self) -> &DiskLock {
         &self.locking
     }
 
-    /// Turns autolock off, or creates the pending key whose activation turns it on and returns that
-    /// key. Does nothing if autolock is already on.
+    /// Turns autolock off, or prepares to turn it on. In the second case, creates and returns a
+    /// pending unlock key, and autolock takes effect when that key is activated. Does nothing if
+    /// autolock is already in the requested state.
     pub async fn set_autolock(
         &self,
         context: RequestContext,
@@ -83,7 +84,8 @@ impl Manager {
         Ok(None)
     }
 
-    /// Creates a pending key and returns it. The disks keep the active key until it is activated.
+    /// Creates and returns a pending unlock key. The disks stay locked under the old key until the
+    /// new one is activated.
     pub async fn rotate_unlock_key(&self, context: RequestContext) -> Result<Locked, LockingError> {
         if !self.cluster_as(Freshness::Newest).await?.wants_autolock() {
             return Err(LockingError::Off);
@@ -97,8 +99,9 @@ impl Manager {
         self.unlock_keys(Freshness::Newest).await?.pending.ok_or(LockingError::Superseded)
     }
 
-    /// Activates the pending key of this version, or succeeds if it is already active. Call it only
-    /// after the key has been shown: a disk that is locked under an unknown key is lost.
+    /// Activates the pending unlock key with this version, and also succeeds if that key is already
+    /// active. Call this only after the key has been displayed to the operator, because a disk that
+    /// is locked under an unknown key cannot be recovered.
     pub async fn activate_unlock_key(
         &self,
         context: RequestContext,
@@ -123,14 +126,14 @@ impl Manager {
         Ok(UnlockKeys { active: self.lock_of(&cluster)?, pending: self.pending_of(&cluster)? })
     }
 
-    /// Opens the active unlock key; `None` while autolock is off.
+    /// Decrypts the active unlock key. Returns `None` if autolock is off.
     pub fn lock_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
         let open = |version| parse_key(&self.open_own(cluster, Kind::UnlockKey)?, version);
         cluster.active_lock_version().map(open).transpose()
     }
 
-    /// Waits until the managers' disks match the active key, or are unlocked if there is none.
-    /// Returns the host names of the other managers that have not confirmed this in time.
+    /// Waits until every manager's disk is locked under the active key, or is unlocked if autolock
+    /// is off. Returns the hostnames of the other managers that did not confirm this in time.
     pub async fn wait_for_disks(&self) -> Result<Vec<String>, LockingError> {
         let state = self.read().await?.state;
         let (version, deadline) = (state.lock_version(), Instant::now() + DISK_LOCK_TIMEOUT);
@@ -165,7 +168,8 @@ impl Manager {
 
     fn pending_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
         let Some(pending) = &cluster.pending_unlock_key else { return Ok(None) };
-        // `open_own` may fall back to a newer view, whose key could have another version.
+        // Do not use `open_own` here. It may fall back to a newer view, in which the pending key
+        // could have a different version.
         let context = Cluster::seal_context(cluster.id, Kind::PendingUnlockKey);
         parse_key(&self.open_plain(&context, &pending.key)?, pending.version).map(Some)
     }
@@ -185,7 +189,7 @@ impl Manager {
         action: impl Fn(Sealed) -> Action,
     ) -> Result<(), CallError> {
         let seal_context = Cluster::seal_context(self.membership().cluster, kind);
-        for tries_left in (0..SEAL_TRIES).rev() {
+        for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let value = Plaintext::new(key.expose().to_vec());
             let (ring, view) = (self.keys.ring(), self.consensus.view());
             let data_key = ring.in_use(view.state.key_in_use());

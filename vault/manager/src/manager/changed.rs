@@ -1,4 +1,4 @@
-//! The result of a change.
+//! The result of applying a command to the cluster state.
 
 use coffer_core::id::ObjectId;
 use coffer_core::state::command::{Outcome, RolledBack};
@@ -12,9 +12,9 @@ pub struct Changed {
     pub index: u64,
     /// The objects that were created or changed.
     pub objects: Vec<ObjectId>,
-    /// The numbers of new versions, in the same order.
+    /// The new version numbers, in the same order as `objects`.
     pub numbers: Vec<u32>,
-    /// The effects of a rollback, in the same order.
+    /// The effects of a rollback, in the same order as `objects`.
     pub rolled_back: Vec<RolledBack>,
 }
 

@@ -1,5 +1,6 @@
-//! Tracks the certificates used for the Docker API over TLS: the managers' server keys, which must
-//! never authenticate a client, and clients whose certificates do not state their purpose.
+//! Tracks the certificates used for the Docker API over TLS. It records the managers' server keys,
+//! which must never be accepted from a client, and the clients whose certificates do not specify an
+//! extended key usage.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,12 +11,12 @@ use coffer_pki::client::Holder;
 use coffer_pki::public::{KEY_DIGEST_BYTES, KeyDigest};
 use parking_lot::Mutex;
 
-/// The number of server keys kept for this manager, and separately for all others. Certificates are
-/// assumed to be renewed about once a month.
+/// The maximum number of server keys remembered for this manager. The same limit applies to all
+/// other managers combined. It assumes that certificates are renewed about once a month.
 const SERVER_KEYS_MAX: usize = 64;
-/// The number of clients kept for `coffer status`.
+/// The maximum number of clients without an extended key usage that `coffer status` lists.
 const WITHOUT_PURPOSE_MAX: usize = 16;
-/// How long a client stays in the warning after it was last seen.
+/// How long `coffer status` keeps warning about a client after its last connection.
 const WARNING_DURATION: Duration = Duration::from_hours(24);
 
 /// The API certificate information collected since startup.
@@ -70,7 +71,7 @@ fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bo
 
 impl Clients {
     /// Records where this daemon serves the API.
-    pub fn serves_at(&self, port: ApiPort) {
+    pub fn set_api_port(&self, port: ApiPort) {
         self.0.lock().port = Some(port);
     }
 
@@ -79,8 +80,8 @@ impl Clients {
         self.0.lock().port.clone()
     }
 
-    /// Records the last PEM certificate in `--tls-cert`. A Docker client that trusts it will trust
-    /// this manager.
+    /// Records the last PEM certificate in the `--tls-cert` chain. A Docker client that trusts this
+    /// certificate will trust this manager.
     pub fn set_custom_issuer(&self, pem: Option<String>) {
         self.0.lock().custom_issuer = pem;
     }
@@ -91,7 +92,7 @@ impl Clients {
     }
 
     /// Records this manager's new server key.
-    pub fn serves_with(&self, key: KeyDigest) {
+    pub fn record_own_key(&self, key: KeyDigest) {
         keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |known| *known == key);
     }
 
@@ -117,7 +118,7 @@ impl Clients {
         known.own.contains(key) || known.others.contains(key)
     }
 
-    /// Records a client whose certificate does not state its purpose.
+    /// Records a client whose certificate does not specify an extended key usage.
     pub fn record_without_purpose(&self, holder: &Holder) {
         let one = (holder.clone(), Instant::now());
         let is_same = |known: &(Holder, Instant)| known.0 == *holder;
@@ -125,7 +126,7 @@ impl Clients {
     }
 
     /// Records the current problem with the TLS files, if any, and returns whether it changed.
-    pub fn set_trouble(&self, trouble: Option<String>) -> bool {
+    pub fn set_tls_problem(&self, trouble: Option<String>) -> bool {
         let mut known = self.0.lock();
         let is_news = known.trouble != trouble;
         known.trouble = trouble;
@@ -155,9 +156,9 @@ mod tests {
     #[test]
     fn own_and_peer_server_keys_are_recognized() {
         let (one, other) = (Clients::default(), Clients::default());
-        one.serves_with(key(1));
-        one.serves_with(key(2));
-        other.serves_with(key(3));
+        one.record_own_key(key(1));
+        one.record_own_key(key(2));
+        other.record_own_key(key(3));
         other.record_peer_keys(&one.served_keys());
         other.record_peer_keys(&[vec![4; 7]]);
         assert!([1, 2, 3].into_iter().all(|n| other.is_server_key(&key(n))));

@@ -1,5 +1,5 @@
-//! The status of this manager's controllers. The driver records it, and `coffer status
-//! --controllers` and the metrics show it.
+//! The status of this manager's controllers. The controller driver records it, and it is reported
+//! by `coffer status --controllers` and in the metrics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,14 +1,14 @@
 //! Keeps this manager's disk in sync with the cluster's active unlock key. A pending key is never
 //! used here.
 //!
-//! Turning autolock on generates a new disk key and atomically wraps both it and the old one with
-//! the unlock key. From then on, starting requires the unlock key. The remaining steps can be
-//! repeated after a crash: the small files are rewritten, the Raft and audit logs start new
-//! segments, the node gets a new key, the log is purged up to a new snapshot, and the old disk key
-//! is dropped once nothing needs it.
+//! Turning autolock on generates a new disk key, and atomically encrypts both the new and the old
+//! disk key with the unlock key. From then on, the manager needs the unlock key to start. The
+//! remaining steps are safe to repeat after a crash: the key and identity files are rewritten, the
+//! Raft and audit logs start new segments, the node gets a new TLS key, the Raft log is purged up
+//! to a new snapshot, and the old disk key is deleted once nothing needs it.
 //!
-//! Rotating the unlock key rewraps the same disk keys. Turning autolock off stores them
-//! unencrypted.
+//! Rotating the unlock key re-encrypts the existing disk keys. Turning autolock off stores the disk
+//! keys unencrypted.
 
 use std::io;
 use std::sync::Arc;
@@ -61,26 +61,26 @@ pub enum FollowError {
     Call(#[from] CallError),
     #[error("the node's key cannot be renewed")]
     Renew(#[from] RenewError),
-    #[error("the log still has entries under the old disk key")]
+    #[error("the log still has entries encrypted with the old disk key")]
     LogNotPurged,
-    #[error("stopped")]
+    #[error("this manager is stopping")]
     Stopped,
 }
 
 /// The keys and progress for locking this manager's disk.
-pub struct Locking {
+pub struct DiskLock {
     pub folder: Arc<dyn Folder>,
     pub disk_key: Arc<DiskKey>,
-    /// The lock version that has been applied to the disk.
+    /// The version of the autolock setting that has been applied to the disk.
     followed: watch::Sender<u32>,
     /// Whether the node's key was renewed since the disk was locked.
     has_renewed: AtomicBool,
-    /// Serializes changes to the node's certificate and key. Holds a pair that is in the node's
-    /// record but not yet on disk.
+    /// Serializes changes to the node's certificate and key. Holds any new credentials that are
+    /// already in the node's record but have not been written to disk yet.
     pub renewing: Mutex<Option<Arc<Credentials>>>,
 }
 
-impl Locking {
+impl DiskLock {
     pub fn new(folder: Arc<dyn Folder>, disk_key: Arc<DiskKey>) -> Self {
         Self {
             folder,
@@ -91,12 +91,14 @@ impl Locking {
         }
     }
 
-    /// Returns the last lock version that was applied to the disk; 0 until the first check.
+    /// Returns the latest version of the autolock setting that was applied to the disk, or 0 before
+    /// the first check.
     pub fn followed_version(&self) -> u32 {
         *self.followed.borrow()
     }
 
-    /// Waits until the disk has reached a lock version. Returns `false` on a timeout.
+    /// Waits until this version of the autolock setting, or a later one, has been applied to the
+    /// disk. Returns `false` on a timeout.
     pub(crate) async fn wait_for_version(&self, version: u32) -> bool {
         let mut followed = self.followed.subscribe();
         let followed = followed.wait_for(|followed| *followed >= version);
@@ -122,8 +124,8 @@ impl Locking {
         replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)
     }
 
-    /// Signs the next key with the current one, so that offline managers can verify the change
-    /// later. This is written before the new key is used.
+    /// Signs the node's next key with its current key and stores the signature, so that nodes that
+    /// are offline now can verify the change later. Call this before the new key is used.
     pub(crate) fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
         let in_use = self.read_identity()?;
         Ok(rollovers::append(self.folder.as_ref(), own, &in_use.key, &next.key)?)
@@ -156,7 +158,7 @@ impl Locking {
 }
 
 /// Keeps the disk in sync with the unlock key until consensus stops.
-pub async fn keep_lock(manager: Arc<Manager>) {
+pub async fn sync_disk_lock(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
         let seen = match Box::pin(follow(&manager)).await {
@@ -177,8 +179,9 @@ pub async fn keep_lock(manager: Arc<Manager>) {
     }
 }
 
-/// Syncs the disk once and returns the version that it reached. This needs an up-to-date view,
-/// because the state passes through every past setting while the log is replayed.
+/// Applies the current autolock setting to the disk, and returns the setting's version. This needs
+/// an up-to-date view, because the state passes through every past setting while the log is
+/// replayed.
 async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let view = manager.read().await?;
     let version = view.state.lock_version();
@@ -193,7 +196,7 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
         Some(wanted) if !disk_key.is_locked_under(&wanted.key) => {
             in_background(manager, move |manager| relock(manager, &wanted)).await?;
             tracing::warn!(
-                "the unlock key was rotated: only the new one opens this manager's disk"
+                "the unlock key was rotated: this manager's disk now requires the new key"
             );
         }
         None if disk_key.is_locked() => {
@@ -228,7 +231,7 @@ fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
     write_small_files(manager)
 }
 
-/// Rewrites the small files under the newest disk key.
+/// Rewrites the keyring, peer key, node and identity files under the newest disk key.
 fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     let locking = manager.locking();
     manager.keys().rewrite()?;
@@ -254,7 +257,8 @@ fn unlock(manager: &Manager) -> Result<(), FollowError> {
     Ok(locking.change(change)?)
 }
 
-/// Migrates data off the older disk keys. It is safe to restart at any point.
+/// Moves all data from the older disk keys to the newest one, and deletes the keys that are no
+/// longer needed. It is safe to restart at any point.
 async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
     let locking = manager.locking();
     if !locking.has_older_keys() {
@@ -266,7 +270,8 @@ async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
     }
     if !has_left_old_log(manager) {
         if !locking.has_renewed.load(Ordering::Relaxed) {
-            // The old mTLS key was protected only by a disk key that was stored unencrypted.
+            // Replace the node's TLS key, because it was protected only by a disk key that was
+            // stored unencrypted.
             own_certificate::renew(manager).await?;
             locking.has_renewed.store(true, Ordering::Relaxed);
         }
@@ -294,7 +299,8 @@ fn has_left_old_log(manager: &Manager) -> bool {
 /// Purges the log entries that are encrypted under an older disk key.
 async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
     let consensus = manager.consensus();
-    // Write an entry to the new segment, because the last entry before a snapshot is always kept.
+    // Write an empty entry to the new segment first. Purging always keeps the last entry that a
+    // snapshot covers, so that entry must not be in an old segment.
     manager.act(Action::Node(NodeAction::Report(Vec::new()))).await?;
     manager.read().await?;
     consensus.snapshot_now().await.map_err(CallError::from)?;

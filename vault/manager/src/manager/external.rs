@@ -19,14 +19,14 @@ use super::https::{self, HttpsError};
 
 /// An error listing each external CA URL that was tried and why it failed.
 #[derive(Debug)]
-pub struct ExternalError(Vec<(HttpsUrl, TryError)>);
+pub struct ExternalError(Vec<(HttpsUrl, CaUrlError)>);
 
 /// An error from one external CA URL.
 #[derive(Debug, thiserror::Error)]
-enum TryError {
+enum CaUrlError {
     #[error("no response within {} s", EXTERNAL_CA_TIMEOUT.as_secs())]
     Timeout,
-    #[error("cannot parse the root certificate needed to verify it")]
+    #[error("cannot parse the root certificate needed to verify the external CA")]
     Root(#[from] TlsError),
     #[error(transparent)]
     Https(#[from] HttpsError),
@@ -51,8 +51,8 @@ impl fmt::Display for ExternalError {
 
 impl Error for ExternalError {}
 
-/// Asks the root's external CA to sign a node certificate. Returns a single, fully validated PEM
-/// block.
+/// Asks the root's external CA to sign a node certificate. Returns the validated certificate as a
+/// single PEM block.
 pub(super) async fn sign(
     signer: &Signer<'_>,
     own: Option<&Tls>,
@@ -93,7 +93,7 @@ async fn try_urls(
             let answer = https::send_request((url, &addrs), tls, body, RESPONSE_BYTES_MAX).await?;
             Ok(take(answer.body(), clock::now().secs())?)
         };
-        match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(TryError::Timeout)) {
+        match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),
             Err(error) => failed.push((url.clone(), error)),
         }

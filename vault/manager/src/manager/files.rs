@@ -1,4 +1,5 @@
-//! A manager's small files: its disk key, keyring, identity, peer keys and node record.
+//! Reads and writes a manager's key and identity files: its disk key, keyring, credentials, peer
+//! keys and node file.
 
 use std::io;
 use std::path::Path;
@@ -54,7 +55,8 @@ impl Files {
             (Err(DiskKeyError::Locked), Some(key)) => DiskKey::parse_locked(&file, key)?,
             (parsed, _) => parsed?,
         };
-        // If the daemon was interrupted while locking the disk, there are files under both keys.
+        // Try every disk key for each file. If the daemon was interrupted while locking the disk,
+        // some files still use the old key.
         let (own, ring) = (read(node::NAME)?, read(keyring::NAME)?);
         let membership = with_any(&disk_key, |key| Membership::parse(key, &own))?;
         let context = membership.context();

@@ -1,5 +1,5 @@
-//! Enforces the memory and task budgets. In-flight changes count too, so concurrent requests cannot
-//! get more than sequential ones.
+//! Enforces the memory and task budgets. Changes that are still in flight count too, so that
+//! concurrent requests cannot together exceed a budget.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 
 use super::Manager;
 
-/// The growth from changes that this manager has proposed but that have not finished. The total is
-/// under `None`, and each charged prefix has its own subtotal.
+/// The memory and tasks added by changes that this manager has proposed but that have not been
+/// applied yet. The key `None` holds the total, and the other keys hold a subtotal for each name
+/// prefix.
 #[derive(Default)]
 pub(super) struct InFlightGrowth(Mutex<BTreeMap<Option<Names>, Growth>>);
 
@@ -23,7 +24,7 @@ pub(super) struct GrowthReservation<'a> {
 }
 
 impl InFlightGrowth {
-    /// Adds a change, and returns its guard and the new totals.
+    /// Counts a change as in flight, and returns its guard and the new totals.
     fn count(
         &self,
         own: Growth,
@@ -58,7 +59,8 @@ impl Manager {
         actor: Option<&Actor>,
         action: &Action,
     ) -> Result<Option<GrowthReservation<'_>>, CapacityError> {
-        // Use a view, because adding up a large team's usage can be slow.
+        // Use a view instead of locking the state, because adding up a large team's usage can be
+        // slow.
         let (state, now) = (self.consensus.view().state, self.now());
         let own = state.growth(action);
         if own == Growth::default() {

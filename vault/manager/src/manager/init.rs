@@ -1,7 +1,7 @@
 //! Creates a cluster: its keys, root certificate, join tokens and first log entry.
 //!
-//! Everything is written to a draft directory, and the cluster exists once that directory is
-//! renamed. A draft left behind by a crash is discarded at the next start.
+//! Everything is written to a temporary draft directory, and the cluster only exists once that
+//! directory is renamed into place. A draft left behind by a crash is discarded at the next start.
 
 use std::io;
 use std::path::Path;
@@ -53,7 +53,7 @@ pub struct ClusterInitOptions {
     pub hostname: String,
     /// The address at which other nodes reach this one, as `IP:PORT`.
     pub addr: String,
-    /// Whether autolock is on before anything is written.
+    /// Whether to turn autolock on from the start, before anything is written to disk.
     pub autolock: bool,
     pub settings: SettingsChange,
 }
@@ -88,11 +88,11 @@ pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
 /// Creates a cluster with this node as its only manager.
 pub async fn init_cluster(
     state_dir: &Path,
-    founding: ClusterInitOptions,
+    options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     remove_draft(state_dir)?;
-    let made = Box::pin(make(state_dir, founding, limits)).await;
+    let made = Box::pin(make(state_dir, options, limits)).await;
     if made.is_err() {
         remove_draft(state_dir)?;
     }
@@ -101,11 +101,11 @@ pub async fn init_cluster(
 
 async fn make(
     state_dir: &Path,
-    founding: ClusterInitOptions,
+    options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     let home = home::at(state_dir).root()?;
-    let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, founding, limits)).await?;
+    let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, options, limits)).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok(manager)
@@ -114,7 +114,7 @@ async fn make(
 /// Like `init_cluster`, but writes directly into an empty directory.
 async fn init_cluster_in(
     folder: Arc<dyn Folder>,
-    founding: ClusterInitOptions,
+    options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     let membership = Membership {
@@ -123,17 +123,17 @@ async fn init_cluster_in(
         raft_id: FIRST_RAFT_ID,
         recovery_epoch: 1,
     };
-    let unlock_key = founding.autolock.then(unlock_key);
+    let unlock_key = options.autolock.then(unlock_key);
     let disk_key = match &unlock_key {
         Some(key) => DiskKey::locked(entropy::fill, key, FIRST_LOCK)?,
         None => DiskKey::filled(entropy::fill)?,
     };
     let keyring = Keyring::first(entropy::fill)?;
     let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
-    root.cluster.configure(founding.settings.clone());
+    root.cluster.configure(options.settings.clone());
     let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
     let peer = PeerKeys::generate()?;
-    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let node = own_node(membership, &options, issued, peer.current.pin());
     let files = Files { folder, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
@@ -184,8 +184,9 @@ impl Root {
             level_version: String::new(),
             unlock_key: unlock_key.map(|key| own(Kind::UnlockKey, key.expose())),
             lock_version: if unlock_key.is_some() { FIRST_LOCK } else { 0 },
-            // The first key is active at once, so that the CA key never reaches the disk in the
-            // clear. It is also pending, so that `status` warns until a client has shown it.
+            // The first unlock key is active immediately, so that the CA key is never unprotected
+            // on disk. The key is also marked as pending, so that `coffer status` warns until a
+            // client has displayed it.
             pending_unlock_key: unlock_key.map(|key| VersionedUnlockKey {
                 version: FIRST_LOCK,
                 key: own(Kind::PendingUnlockKey, key.expose()),
@@ -257,17 +258,17 @@ pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
 /// Builds this node's record as the cluster's only manager.
 pub(crate) fn own_node(
     membership: Membership,
-    founding: &ClusterInitOptions,
+    options: &ClusterInitOptions,
     issued: Issued,
     peer_key: KeyPin,
 ) -> Node {
     Node {
         id: membership.node,
         meta: unset(),
-        hostname: founding.hostname.clone(),
+        hostname: options.hostname.clone(),
         role: Role::Manager,
         availability: Availability::Active,
-        addr: founding.addr.clone(),
+        addr: options.addr.clone(),
         engine_version: env!("CARGO_PKG_VERSION").to_owned(),
         level: Level::known(),
         labels: Labels::default(),

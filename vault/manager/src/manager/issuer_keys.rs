@@ -23,8 +23,8 @@ use super::https::{self, HttpsError};
 
 /// The combined timeout for fetching an issuer's discovery document and keys.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a login waits for a fetch, which then continues in the background. An unauthenticated
-/// connection only lasts five seconds.
+/// How long a login waits for an issuer's keys. After that, the fetch continues in the background.
+/// The wait is short because an unauthenticated connection is closed after five seconds.
 const LOGIN_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error from fetching an issuer's keys.
@@ -36,7 +36,7 @@ pub enum FetchError {
         "there is no CA to verify the issuer with: install ca-certificates on the managers, or pass --ca"
     )]
     Roots(#[from] TlsError),
-    #[error("the issuer's key URL is not acceptable")]
+    #[error("the issuer's key URL is invalid")]
     Url(#[from] UrlError),
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -70,18 +70,18 @@ struct CachedKeys {
 }
 
 impl IssuerKeys {
-    /// Returns an issuer's keys. If they are stale or `are_doubted` is set, they are refetched
-    /// first, subject to a rate limit.
+    /// Returns an issuer's keys. If the cached keys are stale or `force_refresh` is set, they are
+    /// fetched again first, subject to a rate limit.
     pub(super) async fn of(
         &self,
         (policy, issuer): (&Policy, &Arc<Issuer>),
-        are_doubted: bool,
+        force_refresh: bool,
     ) -> Option<Arc<KeySet>> {
         if issuer.keys.is_some() {
             return issuer.keys.clone();
         }
         let (known, now_secs) = (self.known(policy, issuer), clock::now().secs());
-        if are_doubted || !known.borrow().keys.is_fresh(now_secs) {
+        if force_refresh || !known.borrow().keys.is_fresh(now_secs) {
             let begins = known.send_if_modified(|known| {
                 let begins = !known.is_fetching && known.keys.try_begin_fetch(now_secs);
                 known.is_fetching |= begins;

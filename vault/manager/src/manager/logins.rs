@@ -1,5 +1,5 @@
-//! JWT and token logins, and JWT issuer management. An unauthenticated caller can neither write to
-//! the log nor use up an identity's rate limit.
+//! Handles JWT and token logins, and manages JWT issuers. An unauthenticated caller can neither
+//! write to the Raft log nor use up an identity's rate limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use coffer_pki::token::RootDigest;
 use coffer_raft::Freshness;
 
 use super::issuer_keys::{self, FetchError};
-use super::rate_limit::Limited;
+use super::rate_limit::RateLimitKind;
 use super::{CallError, Manager, RequestContext};
 
 /// An error from a JWT login.
@@ -86,7 +86,7 @@ impl Manager {
     }
 
     /// Creates a session from a person's ID token if `provider` is set, or otherwise from a
-    /// program's JWT. Returns the entry's index.
+    /// program's JWT. Returns the index of the log entry.
     pub async fn log_in_by_jwt(
         &self,
         context: RequestContext,
@@ -101,7 +101,8 @@ impl Manager {
                 && one.client.as_ref().map(|_| &one.name) == provider
         };
         let mut found = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
-        // Kubernetes clusters often share an issuer URL, so only their keys tell them apart.
+        // Try every issuer with this URL. Kubernetes clusters often share an issuer URL, and can
+        // only be told apart by their keys.
         for issuer in policy.issuers().filter(is_meant) {
             match (self.entry_by(policy, issuer, &jwt, request, &context).await, &found) {
                 (next, Err(JwtLoginError::UnknownIssuer(_))) => found = next,
@@ -134,8 +135,8 @@ impl Manager {
             audience: issuer.client.as_ref().map_or(&own, |client| &client.id),
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
-        let verify = async |are_doubted| {
-            let keys = self.issuer_keys.of((policy, issuer), are_doubted).await;
+        let verify = async |force_refresh| {
+            let keys = self.issuer_keys.of((policy, issuer), force_refresh).await;
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
             Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, clock::now().secs()))
         };
@@ -157,13 +158,13 @@ impl Manager {
         let identity = policy.identity_for_jwt(&entry, self.now())?;
         // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
         // allowance of the identity's other jobs.
-        self.count(Limited::Logins, LimitKey::Client(jwt_digest))?;
-        let what = Limited::logins(!policy.is_for_people(entry.login.issuer()));
+        self.count(RateLimitKind::Logins, LimitKey::Client(jwt_digest))?;
+        let what = RateLimitKind::logins(!policy.is_for_people(entry.login.issuer()));
         self.count(what, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, PolicyChange::JwtLogin(Box::new(entry))).await
     }
 
-    /// Creates a session from a program's access token. Returns the entry's index.
+    /// Creates a session from a program's access token. Returns the index of the log entry.
     pub async fn log_in_by_token(
         &self,
         context: RequestContext,
@@ -174,11 +175,11 @@ impl Manager {
         let (token, view) = (TokenDigest(token.digest()), self.read().await?);
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now())?;
-        self.count(Limited::ProgramLogins, LimitKey::Identity(identity.id))?;
+        self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, PolicyChange::TokenLogin { session, token, from }).await
     }
 
-    /// Proposes a login, unless it would be rejected.
+    /// Checks a login against the current policy, and proposes it only if the policy allows it.
     pub(super) async fn propose_login(
         &self,
         context: RequestContext,

@@ -1,5 +1,5 @@
-//! Polls the managers for the current manager list after this worker has been offline. A responder
-//! must authenticate with a known key or a signed successor of one.
+//! Polls the managers for the current manager list after this worker has been offline. Each manager
+//! must authenticate with a known key, or with a newer key that a known key has signed.
 //! `coffer_core::node::manager_list` evaluates the responses.
 
 use std::collections::BTreeSet;
@@ -56,7 +56,8 @@ impl ManagerPoller<'_> {
         }
     }
 
-    /// Polls all addresses concurrently, and returns the statements from known managers.
+    /// Polls all addresses concurrently, and returns the manager lists that known managers
+    /// reported.
     pub async fn ask_known(
         &self,
         known: &[ListedManager],
@@ -90,7 +91,8 @@ fn is_manager(claim: &Claim, cluster: ClusterId) -> bool {
     claim.role == leaf::Role::Manager && claim.cluster == cluster.as_str()
 }
 
-/// Returns a manager's statement if it authenticated with a known key or a signed successor of one.
+/// Returns the manager list in a response, provided that the sender authenticated with a known key
+/// or with a newer key that a known key has signed.
 fn statement(
     answer: PollResponse,
     cluster: ClusterId,

@@ -32,7 +32,8 @@ pub fn membership_view(standing: &RaftStatus, state: &State) -> MembershipView {
             || member.silent_millis.is_some_and(|silent| silent < RESPONSIVE_MS),
         matched: member.matched,
     });
-    let staying = standing.members.iter().filter(|member| member.is_voter && !member.is_going);
+    let staying =
+        standing.members.iter().filter(|member| member.is_voter && !member.is_losing_vote);
     MembershipView {
         leader: standing.leader.unwrap_or_default(),
         last_index: standing.last_index,
@@ -44,13 +45,15 @@ pub fn membership_view(standing: &RaftStatus, state: &State) -> MembershipView {
 }
 
 impl Manager {
-    /// Returns the member that may use a peer key, unless this state has applied its removal.
+    /// Returns the node ID of the Raft member that owns a peer key, unless `state` shows that the
+    /// member was removed.
     pub fn member_with(&self, key: KeyPin, state: &State) -> Option<NodeId> {
         let (id, raft_id) = self.dialer.peer_with(key)?;
         (!state.has_removed(id, raft_id)).then_some(id)
     }
 
-    /// Returns why a node does not have its desired role yet, or `None` if it has.
+    /// Returns the reason why a node does not have its desired role yet, or `None` if it already
+    /// has that role.
     pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
         let obstacle = |standing: &RaftStatus| {
             let membership_view = membership_view(standing, &self.consensus.view().state);
@@ -63,12 +66,14 @@ impl Manager {
         obstacle(&with_leaders_report(self.consensus.raft_status(), &answers))
     }
 
-    /// Tries a linearizable read, which needs a leader that a majority confirms right now.
+    /// Returns whether a linearizable read succeeds, which requires a leader that can currently
+    /// reach a majority.
     pub async fn can_read(&self) -> bool {
         matches!(timeout(HEALTH_READ_TIMEOUT, self.consensus.catch_up()).await, Ok(Ok(_)))
     }
 
-    /// Refuses to demote a voter unless a majority of the remaining voters answers right now.
+    /// Checks that a voter can be demoted. Fails unless a majority of the remaining voters is
+    /// currently responding.
     pub async fn require_quorum_without(&self, id: NodeId) -> Result<(), Refusal> {
         let mut voters = self.voters();
         if !voters.contains(&id) {
@@ -93,8 +98,8 @@ impl Manager {
         voters.filter_map(|member| NodeId::parse(&member.node_id).ok()).collect()
     }
 
-    /// Calls these managers and returns those that responded. Stops as soon as `is_enough` accepts
-    /// their number, or after the time at which a silent manager counts as down.
+    /// Contacts these managers and returns those that responded. Stops as soon as `is_enough`
+    /// returns true for the number of responses, or after `MANAGER_SILENT_MS`.
     pub async fn answering(
         &self,
         managers: &[NodeId],

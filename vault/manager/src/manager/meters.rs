@@ -21,21 +21,21 @@ pub struct Meters {
     /// Linearizable reads.
     pub reads: Counter,
     pub reads_failed: Counter,
-    /// Calls on the socket, by gRPC status code.
+    /// Calls to the local API socket, by gRPC status code.
     pub calls: CounterOf<i32>,
     pub clocks: Clocks,
     /// Forged certificates that have been seen.
-    pub forged: Forged,
+    pub forged: ForgedCertificates,
     pub clients: Clients,
     pub stored_certificates: StoredCertificates,
 }
 
 /// A counter for certificates that were signed by the root CA but not issued by a manager.
 #[derive(Default)]
-pub struct Forged(Mutex<(u64, Option<String>)>);
+pub struct ForgedCertificates(Mutex<(u64, Option<String>)>);
 
-impl Forged {
-    /// Counts a forged certificate that claimed to be this node.
+impl ForgedCertificates {
+    /// Counts a forged certificate, and remembers the node that it claimed to belong to.
     pub fn count(&self, node: String) {
         let mut forged = self.0.lock();
         *forged = (forged.0.saturating_add(1), Some(node));

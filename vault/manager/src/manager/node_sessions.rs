@@ -29,10 +29,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{CallError, Manager};
 
-/// How long a node has to receive its final assignments.
+/// How long the assignment stream stays open after a session ends, so that the node can receive its
+/// final assignments.
 const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of log writes that one node may cause per second before it is throttled.
-const WRITTEN_PER_SEC: u32 = 32;
+const WRITES_PER_SEC_MAX: u32 = 32;
 /// The interval at which the leader checks for silent nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -87,7 +88,7 @@ struct LiveSession {
     session_info: watch::Sender<NodeSessionInfo>,
     assigned: Arc<watch::Sender<Assigned>>,
     /// The task that streams assignments to the node.
-    telling: Option<StreamGuard>,
+    stream_task: Option<StreamGuard>,
     /// The start of the current rate limit window, and the number of writes in it.
     written: Arc<tokio::sync::Mutex<(Instant, u32)>>,
 }
@@ -116,8 +117,8 @@ impl Assigned {
     }
 }
 
-/// A guard that aborts the assignment stream shortly after the session ends, leaving time for the
-/// final message.
+/// A guard that aborts the assignment stream shortly after the session ends. The delay leaves time
+/// to send the final message.
 struct StreamGuard(AbortHandle);
 
 impl Drop for StreamGuard {
@@ -203,7 +204,7 @@ impl Sessions {
         let written = self.with_live(id, session, |live| Arc::clone(&live.written))?;
         let mut written = written.lock().await;
         let (since, count) = *written;
-        let is_full = count >= WRITTEN_PER_SEC;
+        let is_full = count >= WRITES_PER_SEC_MAX;
         if is_full {
             sleep_until(since + Duration::from_secs(1)).await;
         }
@@ -213,13 +214,13 @@ impl Sessions {
     }
 
     /// Registers the task that streams a node's assignments, aborting any previous one.
-    pub fn telling(&self, id: NodeId, session: ObjectId, handle: AbortHandle) {
+    pub fn set_stream_task(&self, id: NodeId, session: ObjectId, handle: AbortHandle) {
         let mut leading = self.leading.lock();
         let live = leading.as_mut().and_then(|leading| leading.live.get_mut(&id));
         match live.filter(|live| live.session == session) {
             None => handle.abort(),
             Some(live) => {
-                if let Some(before) = live.telling.replace(StreamGuard(handle)) {
+                if let Some(before) = live.stream_task.replace(StreamGuard(handle)) {
                     before.0.abort();
                 }
             }
@@ -252,7 +253,7 @@ impl Sessions {
     }
 
     /// Sends updates to nodes whose information changed, and closes the sessions of removed nodes.
-    /// Returns the status changes to record.
+    /// Returns the node status changes that the caller should record.
     fn look(&self, state: &State, standing: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let (managers, roots) = (peers(state), trust_bundle(state));
@@ -271,7 +272,8 @@ impl Sessions {
             session_info.is_some_and(|session_info| live.notify(session_info))
         });
         leading.presence.keep(|id| state.node(id).is_some());
-        // Raft's heartbeats show whether members are up. A newly promoted node is not a member yet.
+        // Raft members are monitored through Raft's heartbeats instead of their sessions. A newly
+        // promoted node is not a member yet, so its session still counts.
         let is_member = |node: &&Arc<Node>| {
             node.role == Role::Manager && standing.of_node(node.id.as_str()).is_some()
         };
@@ -329,8 +331,8 @@ impl Manager {
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
         let session = ObjectId::from_entropy(entropy::random());
         let state = &view.state;
-        let telling = session_info(state, node, &peers(state), &trust_bundle(state));
-        let (session_info, receiver) = watch::channel(telling);
+        let info = session_info(state, node, &peers(state), &trust_bundle(state));
+        let (session_info, receiver) = watch::channel(info);
         let sessions = self.sessions();
         {
             let now = sessions.now();
@@ -339,7 +341,7 @@ impl Manager {
             leading.presence.begin(id, session, now)?;
             let assigned = Arc::default();
             let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live = LiveSession { session, session_info, assigned, telling: None, written };
+            let live = LiveSession { session, session_info, assigned, stream_task: None, written };
             leading.live.insert(id, live);
         }
         self.describe(node, said).await?;
@@ -399,7 +401,8 @@ impl Manager {
         Ok(self.acknowledge(&self.consensus().view(), id, trusted).await?)
     }
 
-    /// Records an acknowledgment if the node trusts the expected bundle.
+    /// Records that a node has installed the expected root bundle, if `trusted` matches that
+    /// bundle.
     async fn acknowledge(&self, view: &View, id: NodeId, trusted: &[u8]) -> Result<(), CallError> {
         let trust = view
             .state
@@ -451,7 +454,7 @@ async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result
 }
 
 /// Sends nodes their assignments whenever they change, until consensus stops.
-pub async fn keep_assignments(manager: Arc<Manager>) {
+pub async fn send_assignments(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let moment = |state: &State| (state.workload_index(), state.delivery_index());
     loop {
@@ -471,7 +474,7 @@ pub async fn keep_assignments(manager: Arc<Manager>) {
 }
 
 /// Maintains node sessions until consensus stops.
-pub async fn keep_sessions(manager: Arc<Manager>) {
+pub async fn maintain_sessions(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let mut leads = manager.consensus().leads();
     loop {

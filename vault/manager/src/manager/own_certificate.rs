@@ -46,7 +46,7 @@ pub enum RenewError {
     ClockAhead(u64),
     #[error("renewal is due, but the other managers' clocks have not been measured yet")]
     ClocksUnknown,
-    #[error("stopped")]
+    #[error("this manager is stopping")]
     Stopped,
 }
 
@@ -56,10 +56,10 @@ pub fn in_use(manager: &Manager) -> Result<Claim, RenewError> {
     Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
 }
 
-/// Renews this manager's key and certificate. A crash before the file is replaced leaves the old
-/// pair, which stays valid however often that happens, because the record keeps the key in use
-/// alongside the newest one. If the file cannot be written, the next attempt reuses the same new
-/// pair.
+/// Renews this manager's key and certificate. A crash before the identity file is replaced leaves
+/// the old credentials in place. They stay valid even after repeated crashes, because the node's
+/// record accepts the key in use as well as the newest one. If the file cannot be written, the next
+/// attempt reuses the new credentials.
 pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
     let credentials = match unwritten.take() {
@@ -72,7 +72,7 @@ pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
     Ok(())
 }
 
-/// Generates a key and has a certificate for it issued and recorded.
+/// Generates a key, and obtains a certificate for it that is stored in the node's record.
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
     let own = KeyAndCsr::generate(&entropy::source())?;
     let id = manager.node_id();
@@ -89,8 +89,9 @@ async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
     Ok(Credentials { chain, key, roots })
 }
 
-/// Has a peer ask the external CA, which may reject this manager's own certificate if that has
-/// expired or is under an earlier root. Returns whether a certificate was issued.
+/// Requests a certificate from the external CA through another manager. The CA may reject a direct
+/// request if this manager's certificate has expired or was issued by an earlier root. Returns
+/// whether a certificate was issued.
 async fn renew_through_peer(manager: &Manager, own: &KeyAndCsr, proven: KeyPin) -> bool {
     for peer in manager.peers() {
         let call = peers::renew(manager.dialer(), peer.id.as_str(), &own.request, proven);
@@ -102,7 +103,10 @@ async fn renew_through_peer(manager: &Manager, own: &KeyAndCsr, proven: KeyPin) 
 }
 
 /// Replaces the trusted roots, writing them to disk first. Existing connections stay open.
-pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(), RenewError> {
+pub(crate) async fn replace_trusted_roots(
+    manager: &Arc<Manager>,
+    roots: String,
+) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
     let with_roots = |of: &Credentials| {
         let (chain, key) = (of.chain.clone(), Zeroizing::new(of.key.to_vec()));
@@ -116,7 +120,8 @@ pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(),
 async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {
     let manager = Arc::clone(manager);
     let written = simulation::blocking(move || {
-        // Fails if the certificate and key do not match, in which case the old pair stays in use.
+        // Check that the certificate matches the key before writing anything. If it does not, the
+        // old credentials stay in use.
         Tls::new(&credentials)?;
         manager.locking().roll_over(manager.membership(), &credentials)?;
         manager.locking().write_identity(&credentials)?;

@@ -29,7 +29,8 @@ pub enum PeerKeyError {
 }
 
 impl Manager {
-    /// Returns the key in use and the next one, generating that first if `wants_next` is set.
+    /// Returns the pins of the current peer key and the next one. If `wants_next` is set and there
+    /// is no next key yet, one is generated.
     pub(crate) async fn peer_keys(
         self: &Arc<Self>,
         wants_next: bool,
@@ -63,7 +64,8 @@ impl Manager {
         .await
     }
 
-    /// Writes the file again under the newest disk key. The caller holds `Locking::renewing`.
+    /// Rewrites the peer key file under the newest disk key. The caller must hold
+    /// `DiskLock::renewing`.
     pub(super) fn reseal_peer_keys(&self) -> Result<(), PeerKeyError> {
         Ok(self.write_peer_keys(&self.read_peer_keys()?)?)
     }

@@ -1,7 +1,8 @@
-//! Probes, the only call between managers that works no matter what either of them has missed.
+//! Sends probes to other managers. A probe is the only call between managers that still works when
+//! either side has missed membership, address or key changes.
 //!
-//! A probe announces this manager's address, and asks which managers were removed and where the
-//! others are. Nothing depends on a reply, and Raft works without one.
+//! A probe announces this manager's address, and asks which managers were removed and what the
+//! others' addresses are. Replies are optional: Raft keeps working without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,22 +21,22 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::Manager;
-use crate::client::peers::{self, Probed};
+use crate::client::peers::{self, ProbeResult};
 
-/// The state that probes share.
+/// The state shared by all of this manager's probes.
 pub struct Probes(Mutex<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// This manager's `--advertise-addr`, or empty.
+    /// This manager's `--advertise-addr`, or an empty string if it is not set.
     advertised: String,
-    /// This manager's `--listen-addr`, if that names one address.
+    /// This manager's `--listen-addr`, unless it has a wildcard address or port.
     listening: Option<SocketAddr>,
     /// The addresses given with `--manager-addr`.
     configured: Vec<SocketAddr>,
-    /// The signatures that lead from this manager's earlier peer keys to the current one.
+    /// The chain of signatures that links this manager's earlier peer keys to its current one.
     rollovers: Vec<Rollover>,
-    /// For each peer, the addresses at which it dials the managers.
+    /// The manager addresses that each peer has reported, keyed by the peer's Raft ID.
     hints: BTreeMap<u64, BTreeMap<NodeId, String>>,
     /// The latest authenticated reply from each address.
     replies: BTreeMap<String, ProbeReply>,
@@ -78,7 +79,8 @@ impl Manager {
         &self.probes
     }
 
-    /// Returns the latest credible report that the cluster continues without this manager.
+    /// Returns the latest trustworthy report that this manager was removed, or that the cluster was
+    /// recovered without it.
     pub fn exclusion(&self) -> Option<Exclusion> {
         let replies = self.probes.0.lock().replies.values().cloned().collect();
         exclusion(&self.credible(replies))
@@ -99,8 +101,9 @@ impl Manager {
         advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
     }
 
-    /// Returns the address that probes announce. Without `--advertise-addr` it is the listen
-    /// address, so that a manager that moved is found. Peers use it only if the key answers there.
+    /// Returns the address to announce in probes. Without `--advertise-addr`, this is the listen
+    /// address, so that peers can find a manager that has moved. Peers use the address only after
+    /// verifying this manager's key there.
     pub fn probed_address(&self) -> String {
         let shared = self.probes.0.lock();
         let listening = shared.listening.filter(|_| shared.advertised.is_empty());
@@ -108,14 +111,14 @@ impl Manager {
         listening.map_or_else(|| self.announced_address(), |addr| addr.to_string())
     }
 
-    /// Returns the other members.
+    /// Returns all Raft members except this manager.
     pub fn peers(&self) -> Vec<ListedManager> {
         let mut peers = self.dialer.members();
         peers.retain(|peer| peer.id != self.node_id());
         peers
     }
 
-    /// Returns every address at which a peer may be.
+    /// Returns every address at which a peer might be reachable.
     pub fn peer_addresses(&self) -> BTreeSet<String> {
         let peers = self.peers();
         let dialed = peers.iter().filter_map(|peer| self.dialer.address_of(peer.id.as_str()));
@@ -131,7 +134,7 @@ impl Manager {
         addresses
     }
 
-    /// Probes all addresses at which a peer may be.
+    /// Probes every address at which a peer might be reachable.
     pub async fn probe_peers(&self) -> Vec<ProbeReply> {
         self.probe_all(self.peer_addresses(), PROBE_TIMEOUT).await
     }
@@ -153,8 +156,8 @@ impl Manager {
         match &reply {
             Some(reply) if reply.peer.is_some() => drop(replies.insert(addr, reply.clone())),
             _ if has_leader => drop(replies.remove(&addr)),
-            // Keep the last reply, so that an excluded manager still knows it when the others stop
-            // responding.
+            // Keep the last reply, so that a manager remembers that it was excluded even after the
+            // others stop responding.
             _ => {}
         }
         reply
@@ -198,8 +201,8 @@ impl Manager {
         is_successor.then_some(peer.raft_id)
     }
 
-    fn learn(&self, peer: u64, addr: &str, probed: Probed) {
-        let Probed { node, addr: announced, removed, membership, .. } = probed;
+    fn learn(&self, peer: u64, addr: &str, probed: ProbeResult) {
+        let ProbeResult { node, addr: announced, removed, membership, .. } = probed;
         if announced == addr {
             self.dialer.set_address(node, peer, addr);
         }
@@ -214,8 +217,8 @@ impl Manager {
         });
     }
 
-    /// Starts dialing a node at the address that it announced, after verifying that its key is
-    /// served there.
+    /// Switches to the address that a node announced, after verifying in the background that the
+    /// server at that address presents the node's key.
     pub fn verify_address(
         self: &Arc<Self>,
         (id, raft_id): (NodeId, u64),
@@ -237,7 +240,7 @@ impl Manager {
         });
     }
 
-    /// Returns the peer key that is served at an address.
+    /// Returns the peer key that the server at `addr` presents.
     pub async fn key_at(&self, addr: &str) -> Option<KeyPin> {
         let connected = timeout(PROBE_TIMEOUT, self.dialer.connect_any(addr)).await;
         connected.ok()?.ok().map(|(_, key)| key)

@@ -1,6 +1,7 @@
 //! Per-caller rate limits for reading values, logging in and guessing values. Reads and logins each
-//! create an audit record and need almost no rights, so without a limit anyone could push all other
-//! records out of the log. Unlimited guesses would reveal a value without a read.
+//! create an audit record and need almost no permissions, so without a limit anyone could push all
+//! other records out of the audit log. Unlimited guesses would let a caller discover a value
+//! without reading it.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +11,20 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
-/// Above this many buckets, the full ones are pruned once a second. Every JWT has its own bucket.
-const KEPT: usize = 1_000;
+/// The number of token buckets above which full buckets are pruned once a second. Pruning is needed
+/// because every JWT gets its own bucket.
+const PRUNE_THRESHOLD: usize = 1_000;
 
 /// A rate-limited operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Limited {
+pub enum RateLimitKind {
     Reads,
     Logins,
     ProgramLogins,
     Guesses,
 }
 
-impl Limited {
+impl RateLimitKind {
     /// Returns the login limit for a program or for a person.
     pub(super) fn logins(is_program: bool) -> Self {
         if is_program { Self::ProgramLogins } else { Self::Logins }
@@ -54,7 +56,7 @@ pub(super) struct RateLimits(Mutex<Buckets>);
 
 #[derive(Default)]
 struct Buckets {
-    buckets: BTreeMap<(Limited, LimitKey), TokenBucket>,
+    buckets: BTreeMap<(RateLimitKind, LimitKey), TokenBucket>,
     swept_at_secs: u64,
 }
 
@@ -62,13 +64,13 @@ impl RateLimits {
     /// Counts one call, or rejects it if the limit is reached.
     pub(super) fn take(
         &self,
-        what: Limited,
+        what: RateLimitKind,
         key: LimitKey,
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
         let (rate, word) = (what.rate(), what.words());
         let Buckets { buckets, swept_at_secs } = &mut *self.0.lock();
-        if buckets.len() >= KEPT && *swept_at_secs != now_secs {
+        if buckets.len() >= PRUNE_THRESHOLD && *swept_at_secs != now_secs {
             *swept_at_secs = now_secs;
             buckets.retain(|_, bucket| !bucket.is_full(now_secs));
         }
@@ -76,7 +78,7 @@ impl RateLimits {
         if !bucket.has_tokens(now_secs) {
             let (burst, secs) = (rate.burst, rate.every_secs);
             return Err(RefusalKind::Full.because(format!(
-                "too many {word}: after {burst}, one is allowed every {secs} s. Try again later"
+                "too many {word}: the limit is a burst of {burst}, then one every {secs} s. Try again later"
             )));
         }
         bucket.take(1);
@@ -84,14 +86,14 @@ impl RateLimits {
     }
 
     /// Refunds one call.
-    pub(super) fn give_back(&self, what: Limited, key: LimitKey) {
+    pub(super) fn give_back(&self, what: RateLimitKind, key: LimitKey) {
         if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
             bucket.give_back();
         }
     }
 
     /// Returns how many calls a caller can make right now.
-    pub(super) fn left(&self, what: Limited, key: LimitKey, now_secs: u64) -> u64 {
+    pub(super) fn left(&self, what: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
         let bucket = self.0.lock().buckets.get(&(what, key)).copied();
         bucket.map_or_else(|| what.rate().burst.into(), |bucket| bucket.left(now_secs))
     }
@@ -104,7 +106,12 @@ mod tests {
     #[test]
     fn rate_limits_apply_per_caller() {
         let limits = RateLimits::default();
-        let all = [Limited::Reads, Limited::Logins, Limited::ProgramLogins, Limited::Guesses];
+        let all = [
+            RateLimitKind::Reads,
+            RateLimitKind::Logins,
+            RateLimitKind::ProgramLogins,
+            RateLimitKind::Guesses,
+        ];
         for (what, rate) in all.map(|what| (what, what.rate())) {
             let taken = |uid, now_secs| {
                 (0..20_000)

@@ -1,7 +1,7 @@
-//! Collects status from the other managers. The leader knows which members are silent or lagging,
-//! and each manager knows about its own disk. Reports are fetched on demand, so that `coffer
-//! status` and the metrics agree on every manager. Without a leader, the managers that do not
-//! respond here count as missing.
+//! Collects status reports from the other managers. Only the leader knows which members are
+//! unresponsive or lagging, and only each manager knows the state of its own disk. Reports are
+//! fetched on demand, so that `coffer status` and the metrics are the same on every manager. If
+//! there is no leader, a manager that does not return a report counts as missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,8 +57,9 @@ impl Reports {
         answers
     }
 
-    /// Waits until there is a leader, or for longer than an election should take. A new manager
-    /// gets the same time to receive its first state, since it has nothing to report before that.
+    /// Waits until there is a leader, with a timeout that is longer than a normal election. A new
+    /// manager also waits to receive the cluster state, because it has nothing to report before
+    /// then.
     pub async fn wait_for_leader(&self, manager: &Manager) {
         let has_leader = || {
             let consensus = manager.consensus();
@@ -85,13 +86,15 @@ impl Reports {
 pub fn leaders_report<'a>(standing: &RaftStatus, answers: &'a PeerReports) -> Option<&'a Report> {
     let leader = &standing.leader_member()?.node_id;
     match answers.get(leader)? {
-        // A leader that lost its majority names no leader, but still lists its followers.
+        // Check for followers instead of `leader_id`, because a leader that has lost its majority
+        // reports no leader but still lists its followers.
         PeerReport::Report(report) if !report.followers.is_empty() => Some(report),
         PeerReport::Report(_) | PeerReport::Refusal | PeerReport::Silence => None,
     }
 }
 
-/// Adds what only the leader knows: each member's replication progress and when it last responded.
+/// Adds the information that only the leader has to a Raft status: each member's replication
+/// progress, and when it last responded.
 pub fn with_leaders_report(mut standing: RaftStatus, answers: &PeerReports) -> RaftStatus {
     let Some(leader) = leaders_report(&standing, answers) else { return standing };
     standing.last_index = standing.last_index.max(leader.last_index);
@@ -103,7 +106,7 @@ pub fn with_leaders_report(mut standing: RaftStatus, answers: &PeerReports) -> R
     standing
 }
 
-/// Asks all peers concurrently.
+/// Requests reports from all peers concurrently.
 pub(super) async fn ask_all(manager: &Manager) -> PeerReports {
     let asked = manager.peers().into_iter().map(|peer| async move {
         let heard = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
@@ -116,7 +119,8 @@ async fn ask(manager: &Manager, node_id: &str) -> PeerReport {
     if let Ok(report) = peers::report(manager.dialer(), node_id).await {
         return PeerReport::Report(report);
     }
-    // The peer may have removed this manager, or may have forced a new cluster.
+    // Probe the peer to find out whether it is down or is rejecting this manager. It may have
+    // removed this manager, or forced a new cluster.
     let replies =
         manager.probe_all(manager.dialer().address_of(node_id), PEER_REPORT_TIMEOUT).await;
     if replies.is_empty() { PeerReport::Silence } else { PeerReport::Refusal }

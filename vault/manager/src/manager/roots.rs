@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 use super::admission::IssueError;
 use super::external::{self, ExternalError};
 use super::init::request;
-use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
+use super::{CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// The options for a root CA rotation.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub struct RootRotationOptions {
     pub external: Vec<HttpsUrl>,
     /// The new certificate lifetime, if it changes.
     pub lifetime_secs: Option<u64>,
-    /// Whether to also wait for nodes that are down.
+    /// Whether the rotation must also wait for nodes that are down.
     pub is_for_all: bool,
     /// Whether the old key has been compromised.
     pub is_compromised: bool,
@@ -41,7 +41,7 @@ pub struct RootRotationOptions {
 /// An operator-supplied root CA, in PEM.
 pub struct SuppliedRoot {
     pub certificate: String,
-    /// `None` if only an external CA has the key.
+    /// The root's private key, or `None` if only an external CA has it.
     pub key: Option<Zeroizing<String>>,
 }
 
@@ -122,7 +122,7 @@ impl From<Refusal> for RootError {
     }
 }
 
-/// A root that is not in the state yet.
+/// A new root CA that has not been added to the cluster state yet.
 struct NewRoot {
     certificate: String,
     key: Option<KeyDocument>,
@@ -140,14 +140,14 @@ impl Manager {
         self.act_for(context, Action::Node(NodeAction::RequestRenewal(id))).await
     }
 
-    /// Starts a rotation and returns its ID. The leader does the rest.
+    /// Starts a root rotation and returns its ID. The leader performs the remaining steps.
     pub async fn rotate_root(
         &self,
         context: RequestContext,
         wanted: &RootRotationOptions,
     ) -> Result<u64, RootError> {
         self.check_settings(wanted).await?;
-        let mut tries_left = SEAL_TRIES;
+        let mut tries_left = SEAL_ATTEMPTS;
         loop {
             let begin = self.plan_root(&self.read().await?, wanted).await?;
             let id = begin.id;
@@ -168,7 +168,7 @@ impl Manager {
         }
     }
 
-    /// Fails if `rotate_root` would refuse this request now. Changes nothing.
+    /// Checks whether `rotate_root` would currently accept this request, without changing anything.
     pub async fn check_rotation(&self, wanted: &RootRotationOptions) -> Result<(), RootError> {
         self.check_settings(wanted).await?;
         self.plan_root(&self.read().await?, wanted).await.map(drop)
@@ -227,8 +227,8 @@ impl Manager {
         })
     }
 
-    /// Cross-signs the old and new roots. A result is empty if only an external CA has the signing
-    /// key.
+    /// Signs the new root with the old root's key, and the old root with the new root's key. Either
+    /// certificate is an empty string if only an external CA has the key needed to sign it.
     fn cross(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
         let random = entropy::source();
         let (old_pem, new_pem) = (cluster.root_certificate.as_str(), new.certificate.as_str());
@@ -248,7 +248,7 @@ impl Manager {
     }
 
     /// Asks the outgoing root's external CA to cross-sign the new root. Returns an empty string if
-    /// it will not, in which case nodes must learn of the new root before the old one is retired.
+    /// that fails, in which case nodes must receive the new root before the old one is retired.
     async fn cross_sign_externally(
         &self,
         cluster: &Cluster,
@@ -270,8 +270,8 @@ impl Manager {
         Ok(cross_sign_externally.unwrap_or_default())
     }
 
-    /// Sets the external CAs that sign with the current root. An empty list makes the managers sign
-    /// again, provided that they have the key.
+    /// Sets the external CAs that issue certificates for the current root. With an empty list, the
+    /// managers issue certificates themselves again, provided that they have the root key.
     pub async fn sign_by(
         &self,
         context: RequestContext,
@@ -325,7 +325,7 @@ impl Manager {
         phase: Phase,
         finish: Finish,
     ) -> Result<(), CallError> {
-        let mut tries_left = SEAL_TRIES;
+        let mut tries_left = SEAL_ATTEMPTS;
         loop {
             let view = self.read().await?;
             let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;

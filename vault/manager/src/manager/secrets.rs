@@ -15,7 +15,7 @@ use coffer_core::template::{Template, TemplateError};
 use coffer_os::entropy;
 use ring::digest;
 
-use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
+use super::{CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// A secret or config to be created.
 pub struct NewSecret {
@@ -33,7 +33,7 @@ pub struct NewSecret {
 #[derive(Clone, Copy, Debug)]
 pub enum Readers {
     All,
-    /// This many tasks of each service, possibly none.
+    /// Only this many tasks of each service, which may be zero.
     First(u8),
 }
 
@@ -61,7 +61,7 @@ impl Manager {
         for draft in &drafts {
             check_template(draft.is_template, &draft.value)?;
         }
-        for tries_left in (0..SEAL_TRIES).rev() {
+        for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let objects = self.seal_first(class, &drafts);
             match self
                 .act_for(context.clone(), Action::Secret(SecretAction::Create(class, objects)))
@@ -105,7 +105,7 @@ impl Manager {
         readers: Readers,
         label: Option<VersionLabel>,
     ) -> Result<Changed, CallError> {
-        for tries_left in (0..SEAL_TRIES).rev() {
+        for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let view = self.read().await?;
             if let Some(known) = context.request.and_then(|id| view.state.requests().answer(id)) {
                 // This is a retry. Return the original outcome, even if the objects have changed
@@ -118,7 +118,7 @@ impl Manager {
                 .act_for(context.clone(), Action::Secret(SecretAction::Rotate(class, sealed)))
                 .await
             {
-                Err(CallError::Refused(late)) if late.is_sealed_too_late() && tries_left > 0 => {}
+                Err(CallError::Refused(late)) if late.needs_reseal() && tries_left > 0 => {}
                 other => return other,
             }
         }
@@ -231,7 +231,7 @@ impl Manager {
             .await
     }
 
-    /// Changes labels or the version limit.
+    /// Changes the labels or the version limit of a secret or config.
     pub async fn update_secret(
         &self,
         context: RequestContext,
@@ -256,9 +256,9 @@ impl Manager {
     }
 }
 
-/// Compares two values by digest, so that the timing reveals nothing about them. It must not be
-/// inlined: hashing copies the end of each value to the stack, and `wipe_stack` cannot reach the
-/// caller's own frame.
+/// Compares two values by digest, so that the timing reveals nothing about them. This function must
+/// not be inlined, because hashing copies the end of each value to the stack and `wipe_stack`
+/// cannot wipe its caller's own frame.
 #[inline(never)]
 fn digests_match(one: &[u8], other: &[u8]) -> bool {
     let digest = |bytes| digest::digest(&digest::SHA256, bytes);

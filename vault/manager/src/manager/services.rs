@@ -86,8 +86,9 @@ impl Manager {
         self.change(context, vec![service.id.object()], action).await
     }
 
-    /// Kills a service's stopping tasks. Returns the number killed, and the hostnames of any stock
-    /// engines with remaining tasks, since engines do not support this.
+    /// Kills a service's tasks that are stopping. Stock Docker Engines do not support this, so
+    /// their tasks are skipped. Returns the number of tasks killed, and the hostnames of the
+    /// engines that were skipped.
     pub async fn kill_tasks(
         &self,
         context: RequestContext,
@@ -112,7 +113,8 @@ impl Manager {
         Ok((changes.len(), engines))
     }
 
-    /// Returns the command that stores a node's report, unless the state has it already.
+    /// Returns the action that stores a node's volume report, or `None` if the report contains
+    /// nothing new.
     pub async fn volume_news(
         &self,
         node: NodeId,
@@ -122,7 +124,8 @@ impl Manager {
         Ok(news.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 
-    /// Stores the `news`, and returns the volumes whose consumers the node may restart now.
+    /// Applies the action from `volume_news`, if there is one, and returns the volumes whose
+    /// consumers the node may restart now.
     pub async fn restart_turns(
         &self,
         node: NodeId,
@@ -134,8 +137,8 @@ impl Manager {
         Ok(self.read().await?.state.restart_turns(node))
     }
 
-    /// Returns the current service. Changes are made conditional on this version, because root
-    /// could make the service root-only in the meantime.
+    /// Looks up a service in an up-to-date view. Updates should be conditional on the returned
+    /// version, because the root user could restrict the service to root in the meantime.
     async fn find_service(
         &self,
         context: &RequestContext,

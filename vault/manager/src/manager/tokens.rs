@@ -47,7 +47,8 @@ pub enum TokenRefused {
 }
 
 impl Manager {
-    /// Creates a join token. The returned text is the only copy.
+    /// Creates a join token. The cluster stores only its digest, so the returned text is the only
+    /// copy.
     pub async fn create_token(
         &self,
         asked: RequestContext,
@@ -71,8 +72,9 @@ impl Manager {
         Ok((id, JoinToken { root, secret }.to_text()))
     }
 
-    /// Allows a node to return for a limited time, however long ago its certificate expired. A
-    /// worker also gets a token with which it can reclaim its identity without its files.
+    /// Allows a node to rejoin within the next `ttl_secs` seconds, no matter how long ago its
+    /// certificate expired. For a worker, also creates a join token with which it can reclaim its
+    /// identity if it has lost its files.
     pub async fn reenroll(
         &self,
         asked: RequestContext,

@@ -1,5 +1,5 @@
-//! Limits each caller's share of Raft's queue to one expensive command or many cheap ones. Other
-//! callers therefore never wait long, no matter how many calls one caller makes.
+//! Limits each caller's share of the Raft proposal queue to one expensive command or many cheap
+//! ones. This keeps one busy caller from delaying the others.
 
 use std::time::Duration;
 
@@ -9,32 +9,32 @@ use coffer_os::per_key::PerKey;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// How long a command keeps its slot after its caller disconnects, since it may still be in the
-/// queue.
+/// How long a command keeps its slot after its caller disconnects. The command may still be in
+/// Raft's queue during that time.
 const ABANDONED_HOLD_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Turns(PerKey<LimitKey, Semaphore>);
+pub(super) struct QueueSlots(PerKey<LimitKey, Semaphore>);
 
 /// A command's slot in its caller's share of the queue.
-pub(super) struct Turn(Option<OwnedSemaphorePermit>);
+pub(super) struct QueueSlot(Option<OwnedSemaphorePermit>);
 
-impl Turns {
+impl QueueSlots {
     /// Waits until the caller's earlier commands leave room for one of this cost.
-    pub(super) async fn take(&self, key: LimitKey, cost: u16) -> Turn {
+    pub(super) async fn take(&self, key: LimitKey, cost: u16) -> QueueSlot {
         let share = self.0.of(key, || Semaphore::new(COST_MAX.into()));
-        Turn(share.acquire_many_owned(cost.into()).await.ok())
+        QueueSlot(share.acquire_many_owned(cost.into()).await.ok())
     }
 }
 
-impl Turn {
+impl QueueSlot {
     /// Releases the slot immediately, because the command has finished.
     pub(super) fn finish(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueueSlot {
     fn drop(&mut self) {
         if let Some(permit) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
@@ -86,7 +86,7 @@ mod tests {
 
     #[tokio::test]
     async fn expensive_command_delays_only_its_caller_even_after_disconnect() {
-        let turns = Turns::default();
+        let turns = QueueSlots::default();
         let take = |user, cost| turns.take(LimitKey::User(user), cost).now_or_never();
         take(1, COST_MAX).unwrap().finish();
         let expensive = take(1, COST_MAX).unwrap();

@@ -1,6 +1,6 @@
-//! Backups. A backup is one file with a view of the cluster and its data keys, encrypted to age
-//! recipients or with a passphrase. It is taken from a running manager, can be verified without
-//! restoring it, and is restored onto an empty node.
+//! Writes and reads backups. A backup is a single file that contains the cluster state and its data
+//! keys, encrypted to age recipients or with a passphrase. It is taken from a running manager, can
+//! be verified without restoring it, and is restored onto an empty node.
 
 mod contents;
 mod format;

@@ -54,8 +54,8 @@ pub enum ForceNewClusterError {
     Call(#[from] CallError),
 }
 
-/// Creates a single-manager cluster from everything on this manager's disk. Nothing else may have
-/// the files open.
+/// Creates a single-manager cluster from all the data on this manager's disk. The cluster's files
+/// must not be open anywhere else.
 pub async fn force_new_cluster(
     state_dir: &Path,
     unlock: Option<&UnlockKey>,
@@ -121,7 +121,7 @@ async fn make(
     Ok(found)
 }
 
-/// Links the files that the new cluster inherits unchanged, including the audit log.
+/// Hard-links the files that the new cluster inherits unchanged, including the audit log.
 fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
@@ -146,8 +146,8 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Builds the store for a directory. It gets its own copy of the keys, so that they are dropped
-/// with it.
+/// Builds the Raft store for a cluster directory. The store takes its own copy of the keys from
+/// `own`, so that they are dropped together with it.
 fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
     let folder = &files.folder;
     let context = files.membership.context();
@@ -163,7 +163,7 @@ fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewCl
         cluster: files.membership.cluster,
         keys: Arc::new(keys),
         log_key,
-        log_place: place(LOG, LOG_MARK)?,
+        log_location: place(LOG, LOG_MARK)?,
         log_options: limits.log,
         snapshot_folder: folder.folder(crate::manager::SNAPSHOTS)?,
         audit,

@@ -61,11 +61,11 @@ pub enum RestoreError {
 pub async fn restore(
     state_dir: &Path,
     contents: Contents,
-    founding: ClusterInitOptions,
+    options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     remove_draft(state_dir)?;
-    let made = Box::pin(make(state_dir, contents, founding, limits)).await;
+    let made = Box::pin(make(state_dir, contents, options, limits)).await;
     if made.is_err() {
         remove_draft(state_dir)?;
     }
@@ -75,7 +75,7 @@ pub async fn restore(
 async fn make(
     state_dir: &Path,
     contents: Contents,
-    founding: ClusterInitOptions,
+    options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     let Contents { header, keyring, mut view, .. } = contents;
@@ -84,8 +84,8 @@ async fn make(
     let membership = Membership {
         cluster: header.cluster,
         node: NodeId::from_entropy(entropy::random()),
-        // The next index is used by the new leader's first entry, so no other manager has or will
-        // get it as a Raft ID.
+        // The next log index is safe to use as a Raft ID. It belongs to the new leader's first
+        // entry, so no other manager has been or will be given that ID.
         raft_id: view.applied_index() + 1,
         recovery_epoch: next_epoch(header.recovery_epoch, clock::now().secs()),
     };
@@ -101,7 +101,7 @@ async fn make(
         made.map_err(RestoreError::Certificate)?
     };
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
-    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let node = own_node(membership, &options, issued, peer.current.pin());
     let member = own_member(membership, &node);
     view.state = view.state.alone(node);
     let view = adopt(view, member);
@@ -116,8 +116,9 @@ async fn make(
     // The old tokens may be known to anyone who had access to the old cluster.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;
-    // The disk must not use the backup's unlock key, which may be lost or stolen. Autolock stays
-    // off until the new key has been shown. A key that was pending in the backup is discarded.
+    // Do not lock the disk with the backup's unlock key, which may have been lost or stolen.
+    // Autolock stays off until the new key has been displayed to the operator. Any key that was
+    // pending in the backup is discarded.
     manager.set_autolock(RequestContext::default(), false).await?;
     let locked =
         manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;

@@ -5,8 +5,8 @@ mod trust;
 
 use coffer_core::access::{
     AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
-    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SubjectName, TokenDigest,
-    Voucher,
+    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionOrigin, SubjectName,
+    TokenDigest,
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
@@ -23,7 +23,8 @@ use super::common::{sealed_from, sealed_to};
 use super::{CodecError, needed};
 pub(super) use trust::{issuer_from, restore_session};
 
-/// Returns the whole policy, so that no stored right depends on a default in the code.
+/// Returns the whole policy as snapshot records, including the built-in entries, so that no stored
+/// permission depends on a default in the code.
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let groups = policy.groups().map(|name| Record::Group(name.to_string()));
     let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
@@ -211,20 +212,20 @@ pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, Code
     Ok(read)
 }
 
-/// Encodes a session. A JWT login can be long and have thousands of sessions, so sessions refer to
-/// it by index.
+/// Encodes a session. The session refers to its JWT login by index, because a login can be long and
+/// can have thousands of sessions.
 fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
     let groups = session.groups.iter().map(ToString::to_string).collect();
     let mut stored = stored::Session { key, until, groups, ..stored::Session::default() };
     let place = |at: Option<usize>| at.and_then(|at| u32::try_from(at).ok());
     match &session.by {
-        Voucher::SshKey(key) => stored.by = key.0.to_vec(),
-        Voucher::Jwt(by) => {
+        SessionOrigin::SshKey(key) => stored.by = key.0.to_vec(),
+        SessionOrigin::Jwt(by) => {
             let is_it = |login: &Login| matches!(login, Login::Jwt(own) if own == by);
             stored.jwt = place(identity.logins.iter().position(is_it));
         }
-        Voucher::Token(by) => {
+        SessionOrigin::Token(by) => {
             stored.token = place(identity.tokens.iter().position(|one| one.digest == *by));
         }
     }
@@ -235,9 +236,9 @@ fn session_from(identity: &Identity, session: &stored::Session) -> Result<Sessio
     let place = |at: u32| usize::try_from(at).unwrap_or(usize::MAX);
     let login = session.jwt.and_then(|at| identity.logins.iter().nth(place(at)));
     let by = match (login, session.token.and_then(|at| identity.tokens.get(place(at)))) {
-        (Some(Login::Jwt(login)), _) => Voucher::Jwt(login.clone()),
-        (_, Some(token)) => Voucher::Token(token.digest),
-        _ => Voucher::SshKey(Fingerprint(digest(&session.by)?)),
+        (Some(Login::Jwt(login)), _) => SessionOrigin::Jwt(login.clone()),
+        (_, Some(token)) => SessionOrigin::Token(token.digest),
+        _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
     };
     let (key, until) = (key_from(&session.key)?, Timestamp::from_nanos(session.until));
     Ok(Session { key, by, until, groups: subjects_from(&session.groups)? })

@@ -30,7 +30,8 @@ pub(super) fn publish_from(one: stored::AuditManager) -> Result<AuditChange, Cod
     Ok(AuditChange::Publish { node, keep_secs: one.keep_secs, reports })
 }
 
-/// Returns `None` until the cluster has an audit key or a head.
+/// Encodes the audit heads. Returns `None` if the cluster has no audit key and no published heads
+/// yet.
 pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
     let chain = |chain: &Chain| report_to(&Report { chain: *chain, earlier: Head::default() });
     let managers = heads.managers.iter().map(|(node, one)| stored::AuditManager {

@@ -50,8 +50,8 @@ fn failed_from(failed: stored::BackupFailed) -> Result<FailedBackup, CodecError>
     Ok(FailedBackup { node, at, reason, in_a_row })
 }
 
-/// Returns `None` if backups were never configured or requested, so that the encoding of such a
-/// cluster does not change.
+/// Encodes the backup state. Returns `None` if backups were never configured or requested, so that
+/// the field is omitted from the cluster record.
 pub(super) fn backups_to(backups: &Backups) -> Option<stored::Backups> {
     (*backups != Backups::default()).then(|| stored::Backups {
         schedule: backups.schedule.as_ref().map(schedule_to),

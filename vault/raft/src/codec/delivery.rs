@@ -1,4 +1,5 @@
-//! Encoding of canaries, rollbacks, and node reports about containers and units.
+//! Encoding of canaries, rollbacks, and the nodes' reports about which containers and systemd units
+//! use their volumes.
 
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
@@ -88,12 +89,12 @@ pub(super) fn rolled_back_from(all: stored::RolledBack) -> Result<Vec<RolledBack
     all.steps.into_iter().map(step).collect()
 }
 
-/// Encodes a report for a worker to send.
+/// Encodes a volume report that a worker sends to the leader.
 pub fn encode_volume_report(report: &VolumeReport) -> Vec<u8> {
     report_to(report).encode_to_vec()
 }
 
-/// Decodes a report received from a worker.
+/// Decodes a volume report received from a worker.
 pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, CodecError> {
     report_from(bound::decode_stored(bytes)?)
 }

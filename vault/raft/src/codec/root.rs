@@ -23,7 +23,7 @@ fn numbered<T: Copy>(field: &'static str, all: &[(T, u32)], number: u32) -> Resu
     found.map(|(one, _)| *one).ok_or(CodecError::Range { field })
 }
 
-const MANNERS: [(RotationMode, u32); 3] =
+const MODES: [(RotationMode, u32); 3] =
     [(RotationMode::Careful, 0), (RotationMode::Compromised, 1), (RotationMode::Reversed, 2)];
 const PHASES: [(Phase, u32); 5] = [
     (Phase::Prepared, 0),
@@ -44,12 +44,13 @@ const REFUSALS: [(RootRefusal, u32); 9] = [
     (RootRefusal::NoKey, 9),
 ];
 
-/// Decodes the generation of a root. An absent field means the first.
+/// Decodes a root CA's generation number. An absent field means generation 1.
 pub(super) fn generation_from(stored: u32) -> Generation {
     Generation(stored.max(1))
 }
 
-/// Encodes the first generation as the field's default, which takes no space.
+/// Encodes a root CA's generation number. Generation 1 is encoded as 0, which takes no space in
+/// protobuf.
 pub(super) fn generation_to(Generation(generation): Generation) -> u32 {
     if generation == 1 { 0 } else { generation }
 }
@@ -82,7 +83,8 @@ fn ack_from(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
     Ack { rotation, turn }
 }
 
-/// Returns `None` for a node that has never been notified of a new root CA.
+/// Encodes a node's root CA trust state. Returns `None` if all its fields have their default
+/// values.
 pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
     let NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs } = trust;
     let ack = ack.map(ack_to);
@@ -108,7 +110,7 @@ fn change_to(change: &Change) -> stored::RootChange {
         id,
         from: from.0,
         to: to.0,
-        manner: number(&MANNERS, manner),
+        manner: number(&MODES, manner),
         phase: number(&PHASES, phase),
         since_secs,
         grace_secs: change.options.grace_secs,
@@ -127,7 +129,7 @@ fn change_from(change: stored::RootChange) -> Result<Change, CodecError> {
         id: change.id,
         from: Generation(change.from),
         to: Generation(change.to),
-        manner: numbered("manner", &MANNERS, change.manner)?,
+        manner: numbered("manner", &MODES, change.manner)?,
         phase: numbered("phase", &PHASES, change.phase)?,
         since_secs: change.since_secs,
     };
@@ -144,8 +146,8 @@ fn change_from(change: stored::RootChange) -> Result<Change, CodecError> {
     })
 }
 
-/// Returns `None` if the root CA was never changed, so that the encoding of such a cluster does not
-/// change.
+/// Encodes the root CA state. Returns `None` if the root CA was never changed, so that the field is
+/// omitted from the cluster record.
 pub(super) fn roots_to(roots: &Roots) -> Option<stored::Roots> {
     (*roots != Roots::default()).then(|| stored::Roots {
         generation: roots.generation.0,
@@ -179,7 +181,7 @@ fn begin_to(begin: &Begin) -> stored::BeginRoot {
     stored::BeginRoot {
         id: begin.id,
         to: begin.to.0,
-        manner: number(&MANNERS, begin.manner),
+        manner: number(&MODES, begin.manner),
         grace_secs: begin.options.grace_secs,
         for_all: begin.options.is_for_all,
         certificate: begin.certificate.clone(),
@@ -210,7 +212,7 @@ fn begin_from(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
     Ok(RotationStep::Begin(Box::new(Begin {
         id: begin.id,
         to: Generation(begin.to),
-        manner: numbered("manner", &MANNERS, begin.manner)?,
+        manner: numbered("manner", &MODES, begin.manner)?,
         options: Options { grace_secs: begin.grace_secs, is_for_all: begin.for_all },
         certificate: begin.certificate,
         key: key_from(begin.key, &external)?,

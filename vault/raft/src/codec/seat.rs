@@ -1,4 +1,4 @@
-//! Encoding of managers' Raft seats and seat changes.
+//! Encoding of a manager's `Seat` (its peer keys and demotion state), and of changes to it.
 
 use coffer_core::id::NodeId;
 use coffer_core::node::KeyPin;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seats_and_their_changes_round_trip() {
+    fn peer_key_and_demotion_changes_round_trip() {
         let (id, old, new) = (NodeId::from_entropy([1; 17]), KeyPin([1; 32]), KeyPin([2; 32]));
         for change in [
             SeatChange::Admit { replaces: None, key: new },

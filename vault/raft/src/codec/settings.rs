@@ -6,7 +6,8 @@ use coffer_proto::stored;
 
 use super::CodecError;
 
-/// Returns `None` for default settings, so that the encoding of such a cluster does not change.
+/// Encodes the settings. Returns `None` for the defaults, so that the field is omitted from the
+/// cluster record.
 pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,

@@ -354,7 +354,7 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 
 // Case 40.
 #[test]
-fn newer_command_error_names_required_level() {
+fn unsupported_command_error_reports_the_required_level() {
     let (known, next) = (Level::known(), next_level());
     let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let said = decode_payload(&bytes[..]).unwrap_err().to_string();
@@ -370,7 +370,7 @@ fn newer_command_error_names_required_level() {
 }
 
 #[test]
-fn unsupported_level_raise_error_names_version() {
+fn unsupported_feature_level_error_reports_the_required_version() {
     let level = next_level();
     let raise =
         Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() }));
@@ -382,7 +382,7 @@ fn unsupported_level_raise_error_names_version() {
 
 // Cases 40, 49.
 #[test]
-fn newer_cluster_error_names_version() {
+fn unsupported_cluster_record_error_reports_the_required_version() {
     let mut cluster = object::cluster_to(&create_cluster().cluster);
     assert_eq!(object::cluster_from(cluster.clone()).unwrap().level, Level::FIRST);
     (cluster.level, cluster.level_version) = (next_level().0, "0.9.0".into());

@@ -42,8 +42,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct Peers {
     pub own: Envelope,
     pub dialer: Arc<Dialer>,
-    /// Sent ahead of entries and snapshots, so that a majority has the key for every committed
-    /// entry.
+    /// The data keys. They are sent before entries and snapshots, so that a majority of managers
+    /// has the key for every committed entry.
     pub keys: Arc<Keys>,
     pub late: LateResponses,
 }
@@ -53,7 +53,7 @@ type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 /// The factory for Raft's connections.
 pub(crate) struct Network(pub Peers);
 
-/// A client for one manager on one lane.
+/// A client for one kind of traffic (`Lane`) to one manager.
 pub(crate) struct Peer {
     peers: Peers,
     target: u64,
@@ -164,7 +164,8 @@ fn decode_error(error: &CodecError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(error))
 }
 
-/// Adds the keyring to a message with entries, unless this stream has already carried it.
+/// Attaches the data keys to a message that contains entries, unless the current keyring has
+/// already been sent on this stream.
 fn with_new_keys(
     mut message: v1::RaftAppendRequest,
     keys: &Keys,
@@ -172,7 +173,7 @@ fn with_new_keys(
 ) -> v1::RaftAppendRequest {
     let ring = Arc::downgrade(&keys.ring());
     if !message.entries.is_empty() && !ring.ptr_eq(last_ring) {
-        (message.keys, *last_ring) = (wire::carried_to(&keys.carried()), ring);
+        (message.keys, *last_ring) = (wire::data_keys_to(&keys.export()), ring);
     }
     message
 }
@@ -301,7 +302,7 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let mut client = self.client(Lane::Snapshot)?;
-        let keys = wire::carried_to(&self.peers.keys.carried());
+        let keys = wire::data_keys_to(&self.peers.keys.export());
         let head = v1::RaftSnapshotHead { keys, ..wire::meta_to(&vote, &snapshot.meta) };
         let pieces = pieces(head, snapshot.snapshot);
         let sending = client.snapshot(self.peers.own.request(self.target, pieces));

@@ -1,6 +1,6 @@
-//! Counts late append responses. Raft matches a response to the newest request that it fits, so a
-//! late response could convince a deposed leader that it is still the leader. A leadership check
-//! that overlaps a late response must be repeated.
+//! Counts late append responses. Raft attributes a response to the newest request that it could
+//! belong to, so a late response could convince a deposed leader that it is still the leader. If a
+//! late response arrives during a leadership check, the check must be repeated.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A follower does not vote for another leader for 350 ms after responding. The remaining margin
-/// allows for clock drift.
+/// The delay after which a response counts as late. A follower does not vote for another leader for
+/// 350 ms after responding, and the 50 ms margin allows for clock drift.
 const LATE_THRESHOLD: Duration = Duration::from_millis(300);
 
 /// A shared counter of late responses.

@@ -1,4 +1,5 @@
-//! Incoming Raft RPCs. The gate has already checked that the caller is a manager of this cluster.
+//! Handles incoming Raft RPCs. The API's authorization layer has already checked that the caller is
+//! a manager of this cluster.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -111,8 +112,8 @@ impl RpcHandler {
         Ok(sender)
     }
 
-    /// Returns a sender's node ID. Streams repeat this check for each message, because a member may
-    /// be removed or change its key while they are open.
+    /// Checks that the sender is a Raft member, and returns its node ID. Streams repeat this check
+    /// for each message, because a member may be removed or change its key while a stream is open.
     fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         match self.dialer.peer_with(sender.key) {
             #[cfg(debug_assertions)]
@@ -139,12 +140,13 @@ impl RpcHandler {
         }
     }
 
-    /// Flushes the keys that the leader sent ahead of entries or a snapshot.
+    /// Stores the data keys that the leader sent with entries or a snapshot, and flushes them to
+    /// disk.
     async fn take_keys(&self, sent: Vec<v1::DataKey>) -> Result<(), Status> {
         if sent.is_empty() {
             return Ok(());
         }
-        let (sent, keys) = (wire::carried_from(sent)?, Arc::clone(&self.keys));
+        let (sent, keys) = (wire::data_keys_from(sent)?, Arc::clone(&self.keys));
         let in_use = self.views.borrow().state.epoch();
         let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
         taken.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
@@ -229,7 +231,8 @@ impl RaftCalls for RpcHandler {
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
         let answer = self.raft.append_entries(append).await.map_err(raft_stopped)?;
-        // Without a previous entry, there can be no conflict.
+        // The default position is never used, because a request without a previous entry cannot
+        // conflict.
         let before = previous.unwrap_or_else(|| log_id(Position { term: 0, node: 0, index: 0 }));
         let result = answer.into_stream_result(Some(before), last);
         Ok(Response::new(wire::appended_to(&result)))
@@ -310,7 +313,8 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::ProposeResponse>, Status> {
         let from = self.member(self.authenticate(&request)?)?;
         let command = request.into_inner().command;
-        let command = command.ok_or_else(|| Status::invalid_argument("no command"))?;
+        let command =
+            command.ok_or_else(|| Status::invalid_argument("the request contains no command"))?;
         let mut command = codec::command_from(command, Level::known()).map_err(decode_error)?;
         let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
@@ -324,7 +328,8 @@ impl RaftCalls for RpcHandler {
             _ => from,
         };
         if let Some(actor) = &mut command.actor {
-            // Record the forwarding manager, which is accountable for the other actor fields.
+            // Record which manager forwarded the command, because the rest of the caller's identity
+            // comes from that manager and cannot be verified here.
             actor.node = from;
         }
         match self.raft.client_write(Proposal(Arc::new(command))).await {
@@ -362,7 +367,8 @@ async fn read_appends(
                     return;
                 }
             }
-            // Every change of the leader's peer key ends its stream this way.
+            // This is expected whenever the leader changes its peer key, so it is not logged as a
+            // warning.
             Err(status) if status.code() == Code::PermissionDenied => {
                 return tracing::info!(
                     from = from.raft_id,

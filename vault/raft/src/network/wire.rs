@@ -15,11 +15,11 @@ use zeroize::Zeroizing;
 use crate::codec::{self, CodecError, decode_payload, encode_payload};
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position};
 
-pub fn carried_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
+pub fn data_keys_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
 }
 
-pub fn carried_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
+pub fn data_keys_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
     let read = keys.into_iter().map(|one| {
         let bytes = Zeroizing::new(one.key);
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 
 use coffer_memory::filters;
 
-/// Creation is retried because another helper may remove the parent group concurrently.
-const TRIES: usize = 100;
+/// The maximum number of attempts to create a group. Retries are needed because another helper may
+/// remove the parent group concurrently.
+const CREATE_ATTEMPTS_MAX: usize = 100;
 const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.kmem.tcp.limit_in_bytes"];
 
 /// The description of a control group to create.
@@ -54,7 +55,8 @@ impl Setting {
     pub(super) fn write(&self, group: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(group.join(&self.file));
         match file.and_then(|mut file| file.write_all(self.value.as_bytes())) {
-            // The kernel has no swap support, or does not account for sockets.
+            // Ignore a missing optional file. It means that the kernel has no swap support, or does
+            // not account for socket memory.
             Err(error)
                 if error.kind() == ErrorKind::NotFound
                     && OPTIONAL.contains(&self.file.as_str()) =>
@@ -73,13 +75,14 @@ impl Group {
 
     /// Creates and configures the group without adding any process.
     pub(crate) fn create(&self) -> Result<(), GroupError> {
-        let mut tries = (0..TRIES).map(|_| DirBuilder::new().recursive(true).create(&self.path));
-        let made = tries
+        let mut attempts =
+            (0..CREATE_ATTEMPTS_MAX).map(|_| DirBuilder::new().recursive(true).create(&self.path));
+        let made = attempts
             .find(|made| !made.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
         made.unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
             .map_err(at(&self.path.to_string_lossy()))?;
         for (group, settings) in [(self.all(), &self.of_all), (&self.path, &self.of_task)] {
-            // Runtimes such as Java's read their limits there.
+            // Make the group readable, because runtimes such as the JVM read their limits from it.
             fs::set_permissions(group, fs::Permissions::from_mode(0o755)).map_err(at("chmod"))?;
             settings.iter().try_for_each(|setting| self.set(group, setting))?;
         }
@@ -101,8 +104,8 @@ impl Group {
 
     /// Moves the calling process, which must be single-threaded, into the group.
     pub(crate) fn join(&self) -> Result<(), GroupError> {
-        // Moving the current thread needs no synchronization with other CPUs, while moving a
-        // process takes milliseconds.
+        // On cgroup v1, move only the current thread. That needs no synchronization with other
+        // CPUs, whereas moving a whole process takes milliseconds.
         let file = if self.is_v2 { "cgroup.procs" } else { "tasks" };
         Setting::new(file, 0).write(&self.path).map_err(at(file))
     }

@@ -73,7 +73,8 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
             let own = Path::new(own).strip_prefix(place.next()?).ok()?;
             Some((PathBuf::from(place.next()?), own))
         })?;
-        // A supervisor that was moved into the child group starts the next daemon in that group.
+        // If this process is already in the daemon's child group, use the parent as the base. This
+        // happens when a supervisor that was moved there starts the next daemon.
         let base = mount.join(own.parent().filter(|_| own.ends_with(DAEMON)).unwrap_or(own));
         Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
     };
@@ -119,14 +120,15 @@ impl Hierarchy {
     /// Enables the controllers for the children of the daemon's group.
     fn delegate(&self) -> Option<()> {
         let delegation = self.delegation()?;
-        // The root cgroup has no type, and is allowed to contain processes.
+        // Move the processes into a child group first. The root cgroup, which has no `cgroup.type`
+        // file, is exempt because it may contain processes.
         if self.base.join("cgroup.type").exists() {
             let processes = fs::read_to_string(self.base.join("cgroup.procs")).ok()?;
             self.is_ours(&processes).then_some(())?;
             let daemon = self.base.join(DAEMON);
             fs::create_dir_all(&daemon).ok()?;
             for process in processes.lines() {
-                // The process may have exited.
+                // Ignore errors, because the process may have exited.
                 Setting::new("cgroup.procs", process).write(&daemon).ok();
             }
         }
@@ -134,8 +136,8 @@ impl Hierarchy {
     }
 
     /// Returns whether the daemon may manage this group. systemd marks the groups that it delegates
-    /// to services. Adding children to any other group would stop systemd from running a reload in
-    /// it.
+    /// to services. Adding children to any other group would prevent systemd from running the
+    /// service's reload command in that group.
     fn is_ours(&self, processes: &str) -> bool {
         let has = |mark| rustix::fs::getxattr(&self.base, mark, &mut [0; 8]).is_ok();
         let is_cofferd = |process| {
@@ -171,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_daemon_cgroups_in_v1_v2_and_containers() {
+    fn daemon_cgroup_is_found_in_every_cgroup_layout() {
         let v2 = "30 2 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
         let v1 = "31 2 0:27 /docker/1f /c/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                   32 2 0:28 / /c/cpuset rw - cgroup cgroup rw,cpuset\n\

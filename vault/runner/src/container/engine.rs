@@ -22,9 +22,10 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// The delay before retrying a request.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a container may take to stop and start, its own grace period included.
+/// How long a container may take to stop and start, including its own grace period.
 const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
-/// The label by which a container opts in: `restart`, or the name of a signal.
+/// The label with which a container opts in to an action when its secrets are rotated. The value is
+/// `restart` or the name of a signal.
 const OPT_IN: &str = "coffer.on-rotation";
 /// The label that marks a container run by Docker Swarm.
 const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
@@ -89,8 +90,8 @@ impl Engine {
     /// Extracts a tar archive into a container. The archive is a string because it contains only
     /// names and headers.
     pub(super) async fn unpack(&self, container: &str, archive: String) -> Result<(), LocalError> {
-        // Without this option, a link could replace a directory, including everything mounted below
-        // it by any path.
+        // Without `noOverwriteDirNonDir`, a symlink in the archive could replace a directory, along
+        // with everything that is mounted below it.
         let path = format!("/containers/{container}/archive?path=/&noOverwriteDirNonDir=1");
         self.local.answer(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
     }
@@ -186,7 +187,8 @@ impl Engine {
         self.local.call_as(Method::GET, &format!("/containers/{container}/json"), None).await
     }
 
-    /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
+    /// Starts, stops or restarts a container, depending on `verb`, and waits until the engine has
+    /// finished.
     pub async fn order(&self, container: &str, verb: &str) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/{verb}");
         self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
@@ -248,7 +250,8 @@ fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
     containers.into_iter().filter_map(user).collect()
 }
 
-/// Consumes a line of a pull's progress once it is complete, and fails if it reports an error.
+/// Checks one line of an image pull's progress output, and fails if the line reports an error. A
+/// complete line is cleared from the buffer, and an incomplete one is left there.
 fn refuse_error(line: &mut Vec<u8>) -> Result<(), LocalError> {
     if !line.ends_with(b"\n") {
         return Ok(());

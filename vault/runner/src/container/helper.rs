@@ -1,5 +1,5 @@
-//! `cofferd launch container`, the helper between the daemon and one container. It outlives
-//! neither, and removes the container when the other end of its socket closes. It is
+//! `cofferd launch container`, the helper between the daemon and one container. It exits when the
+//! container does, and removes the container if the daemon's end of its socket closes. It is
 //! single-threaded because it enters the engine's mount namespace.
 
 use std::io::{self, Read as _};
@@ -49,26 +49,26 @@ pub(crate) fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return ExitCode::FAILURE };
     runtime.block_on(async {
-        let line =
+        let daemon =
             io::stdin().as_fd().try_clone_to_owned().ok().and_then(|fd| AsyncChannel::of(fd).ok());
-        let Some(line) = line.map(Arc::new) else { return ExitCode::FAILURE };
-        let report = match serve(&line).await {
+        let Some(daemon) = daemon.map(Arc::new) else { return ExitCode::FAILURE };
+        let report = match serve(&daemon).await {
             Ok(Some(end)) => Report::Ended(end),
             // The daemon is gone, so there is nothing to report to.
             Ok(None) => return ExitCode::SUCCESS,
             Err(error) => Report::Refused(coffer_os::error_chain::chain(&error)),
         };
-        line.send(&report.encode()).await.ok();
+        daemon.send(&report.encode()).await.ok();
         ExitCode::SUCCESS
     })
 }
 
 /// Runs the container until it exits. Returns `None` if the daemon abandons it first.
-async fn serve(line: &Arc<AsyncChannel>) -> Result<Option<TaskEnd>, HelperError> {
-    let Ok(Some(begin)) = line.receive().await else { return Ok(None) };
+async fn serve(daemon: &Arc<AsyncChannel>) -> Result<Option<TaskEnd>, HelperError> {
+    let Ok(Some(begin)) = daemon.receive().await else { return Ok(None) };
     let (plan, registry, mounts) = decode_begin(begin)?;
     let engine = Engine::at(plan.engine.clone());
-    let ended = run_container(line, &engine, &plan, registry, mounts).await;
+    let ended = run_container(daemon, &engine, &plan, registry, mounts).await;
     // A failed removal does not change the outcome. The daemon cleans up leftover containers.
     engine.remove(&plan.name).await.ok();
     ended
@@ -86,7 +86,7 @@ fn decode_begin(begin: Message) -> Result<(Plan, String, TaskMounts), HelperErro
 }
 
 async fn run_container(
-    line: &Arc<AsyncChannel>,
+    daemon: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     registry: String,
@@ -95,7 +95,7 @@ async fn run_container(
     let CreatedContainer { container, warnings, check, placed } = tokio::select! {
         made = create(engine, plan, registry, mounts) => made?,
         // No message is expected yet, so this means that the socket has closed.
-        _ = line.receive() => return Ok(None),
+        _ = daemon.receive() => return Ok(None),
     };
     let mut plan = plan.clone();
     if plan.test.is_empty() {
@@ -103,18 +103,18 @@ async fn run_container(
     }
     let check = if check.is_null() { String::new() } else { check.to_string() };
     let made = Report::Created { container: container.clone(), warnings, check };
-    line.send(&made.encode()).await.ok();
-    let go = line.receive().await.ok().flatten();
+    daemon.send(&made.encode()).await.ok();
+    let go = daemon.receive().await.ok().flatten();
     if go.is_none_or(|go| Request::decode(&go.bytes) != Ok(Request::Go)) {
         return Ok(None);
     }
     let init_pid = tokio::select! {
         started = start(engine, &container, placed) => started?,
         // The daemon is no longer waiting for the container.
-        _ = line.receive() => return Ok(None),
+        _ = daemon.receive() => return Ok(None),
     };
-    line.send(&Report::Ready { init_pid }.encode()).await.ok();
-    watch(line, engine, &plan, container).await
+    daemon.send(&Report::Ready { init_pid }.encode()).await.ok();
+    watch(daemon, engine, &plan, container).await
 }
 
 /// A container that has been created but not started.
@@ -183,7 +183,7 @@ async fn start(engine: &Engine, container: &str, placed: StagedMounts) -> Result
 
 /// Handles requests until the container exits or the daemon abandons it.
 async fn watch(
-    line: &Arc<AsyncChannel>,
+    daemon: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     container: String,
@@ -200,7 +200,7 @@ async fn watch(
                 let killed = engine.signal(&container, KILL).await;
                 deadline = killed.is_err().then(|| Instant::now() + RETRY_DELAY);
             }
-            message = line.receive() => {
+            message = daemon.receive() => {
                 let Ok(Some(message)) = message else { return Ok(None) };
                 match Request::decode(&message.bytes).map_err(|_| HelperError::Message)? {
                     // Ignore errors: if the container has exited, that is reported separately.
@@ -213,7 +213,7 @@ async fn watch(
                         deadline = deadline.into_iter().chain(asked).min();
                     }
                     Request::Probe { number } => {
-                        probe = start_health_check(line, engine, plan, &container, number).await.ok();
+                        probe = start_health_check(daemon, engine, plan, &container, number).await.ok();
                     }
                     Request::EndProbe => {
                         if let Some(test) = probe.take() {
@@ -236,9 +236,9 @@ async fn watch(
 /// Waits for the container to exit, even across engine restarts.
 async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalError> {
     let path = format!("/containers/{container}/wait");
-    let mut heard_at = Instant::now();
+    let mut reachable_at = Instant::now();
     loop {
-        let decode_begin = Instant::now();
+        let request_start = Instant::now();
         let waiting = async {
             let mut answer = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
             let mut text = Vec::new();
@@ -254,11 +254,12 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
                 return Err(LocalError::Refused { status, text });
             }
             Err(error) => {
-                // The engine was reachable until this request failed.
-                if decode_begin.elapsed() > RETRY_DELAY {
-                    heard_at = Instant::now();
+                // If the request lasted a while, the engine was reachable until just now, so
+                // restart the timeout.
+                if request_start.elapsed() > RETRY_DELAY {
+                    reachable_at = Instant::now();
                 }
-                if heard_at.elapsed() > ENGINE_AWAY_MAX {
+                if reachable_at.elapsed() > ENGINE_AWAY_MAX {
                     return Err(error);
                 }
                 sleep(RETRY_DELAY).await;
@@ -270,7 +271,7 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
 
 /// Starts the health check inside the container, and reports the result when it exits.
 async fn start_health_check(
-    line: &Arc<AsyncChannel>,
+    daemon: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     container: &str,
@@ -284,15 +285,15 @@ async fn start_health_check(
         failed => {
             // The container or the engine is stopping. A check that cannot start counts as failed.
             let end = TaskEnd::Exited(125);
-            line.send(&Report::Probed { number, end }.encode()).await.ok();
+            daemon.send(&Report::Probed { number, end }.encode()).await.ok();
             return Err(failed.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
-    let (line, engine, running) = (Arc::clone(line), engine.clone(), test.clone());
+    let (daemon, engine, running) = (Arc::clone(daemon), engine.clone(), test.clone());
     tokio::spawn(async move {
         let code = wait_for_health_check(&engine, &running).await.unwrap_or(125);
         let report = Report::Probed { number, end: TaskEnd::Exited(code) };
-        line.send(&report.encode()).await.ok();
+        daemon.send(&report.encode()).await.ok();
     });
     Ok(test)
 }

@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::engine::Engine;
 
-/// A /16 address range from which each bridge gets a /24. The engine's default pools only fit 30
-/// bridges, which would take over the host's routes to most of 172.16.0.0/12 and 192.168.0.0/16.
+/// A /16 address range from which each bridge gets a /24. The engine's default pools have room for
+/// only 30 bridges, and those bridges would take over the host's routes to most of 172.16.0.0/12
+/// and 192.168.0.0/16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkPool([u8; 2]);
 

@@ -61,8 +61,8 @@ impl Plan {
         serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body["Tty"] == true)
     }
 
-    /// Encodes the plan with the registry credentials. They are not a field, so that a plan is safe
-    /// to print.
+    /// Encodes the plan with the registry credentials. The credentials are not stored in the plan,
+    /// so that a plan is safe to print.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
         let Self {
             engine,

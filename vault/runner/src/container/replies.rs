@@ -48,7 +48,7 @@ pub struct InspectedContainer {
     host_config: HostConfig,
 }
 
-/// The current run of a container, or its last one.
+/// The state of a container's current or most recent run.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerState {
@@ -78,7 +78,8 @@ impl InspectedContainer {
         Some(self.state.pid).filter(|pid| *pid != 0)
     }
 
-    /// Returns `healthy` for a container without a health check.
+    /// Returns the container's health status. A container without a health check counts as
+    /// `healthy`.
     pub fn health(&self) -> &str {
         self.state.health.as_ref().map_or("healthy", |health| &health.status)
     }

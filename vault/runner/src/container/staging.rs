@@ -54,7 +54,8 @@ impl Drop for StagedMounts {
             rustix::mount::unmount(&self.staging_dir, UnmountFlags::DETACH)?;
             fs::remove_dir(&self.staging_dir)
         });
-        // A failure leaves an empty directory, or at worst a mount that no process may read.
+        // Ignore errors. A failure leaves behind an empty directory, or at worst a mount that no
+        // process is allowed to read.
         removed.ok();
     }
 }
@@ -62,7 +63,8 @@ impl Drop for StagedMounts {
 fn put(staging_dir: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(staging_dir)?;
     rustix::mount::mount("tmpfs", staging_dir, "tmpfs", INERT, OPTIONS)?;
-    // Otherwise the secrets would propagate to every namespace that receives this host's mounts.
+    // Make the mount private, or the secrets would propagate to every namespace that receives this
+    // host's mounts.
     rustix::mount::mount_change(staging_dir, MountPropagationFlags::PRIVATE)?;
     for (mount, place) in [Some(secrets), configs].into_iter().zip(Plan::staged_paths(staging_dir))
     {

@@ -31,7 +31,7 @@ const FILES_OPEN: u64 = 1_024;
 pub(super) fn run() -> ExitCode {
     match set_up_and_start() {
         Ok(Some((spec, command))) => match Reaper::begin(&spec, command) {
-            Ok(mut nurse) => nurse.serve(),
+            Ok(mut reaper) => reaper.serve(),
             Err(_) => ExitCode::FAILURE,
         },
         // The helper exited before it sent the start request.
@@ -121,13 +121,14 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
     }
 }
 
-/// Ensures that this process dies with the helper. Must run after the user is changed, which clears
-/// the setting. If the helper has already died, that is detected when its socket is read before the
-/// command starts.
+/// Ensures that this process dies with the helper. Must run after the user is changed, because
+/// changing the user clears the parent-death signal. If the helper has already died, this process
+/// notices when it reads the helper's socket, before it starts the command.
 fn tie_to_helper() -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
         .at(LaunchStep::Session, "parent death signal")?;
-    // The task runs as the same user, so it could otherwise trace its init process.
+    // Make this process non-dumpable. The task runs as the same user, so it could otherwise trace
+    // its init process.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .at(LaunchStep::Session, "dumpable")
 }
@@ -176,7 +177,7 @@ impl<'a> Reaper<'a> {
     }
 
     fn serve(&mut self) -> ExitCode {
-        let mut is_heard = true;
+        let mut is_connected = true;
         let end = loop {
             // Reap before polling, because a child may have exited before SIGCHLD was blocked.
             if let Some(end) = self.reap() {
@@ -184,18 +185,18 @@ impl<'a> Reaper<'a> {
             }
             let upstream = upstream();
             let mut polled = vec![PollFd::new(&self.ends, PollFlags::IN)];
-            if is_heard {
+            if is_connected {
                 polled.push(PollFd::new(&upstream, PollFlags::IN));
             }
             if !matches!(rustix::event::poll(&mut polled, None), Ok(_) | Err(Errno::INTR)) {
                 return ExitCode::FAILURE;
             }
-            let is_asked = polled.get(1).is_some_and(|fd| !fd.revents().is_empty());
+            let has_request = polled.get(1).is_some_and(|fd| !fd.revents().is_empty());
             drop(polled);
             // Discard one signal record. `wait` provides the same information.
             rustix::io::read(&self.ends, &mut [0; 128]).ok();
-            if is_asked {
-                is_heard = self.handle_request();
+            if has_request {
+                is_connected = self.handle_request();
             }
         };
         report(&Report::Ended(end), &[]).ok();
@@ -253,7 +254,7 @@ impl<'a> Reaper<'a> {
         sys::block_sigchld(true).ok();
         match spawned {
             Ok(child) => self.test = Some((number, Pid::from_child(&child))),
-            // Use the same exit code as a shell.
+            // Report exit code 127, as a shell does for a command that it cannot find.
             Err(_) => drop(report(&Report::Probed { number, end: TaskEnd::Exited(127) }, &[])),
         }
     }

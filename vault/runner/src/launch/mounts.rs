@@ -20,7 +20,8 @@ const RUN: &str = "/run";
 pub(super) const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 const RESOLVER: &str = "/etc/resolv.conf";
-/// Usually a symlink to `/run`. On hosts where it is a real directory, it contains sockets.
+/// The legacy path of `/run`, which is usually a symlink to it. On hosts where it is a real
+/// directory, it contains sockets and must be hidden.
 const OLD_RUN: &str = "/var/run";
 /// World-writable directories shared by all users of a host. They contain sockets, and files there
 /// would outlive a dynamic user whose UID is later reused.
@@ -38,7 +39,8 @@ pub(super) fn set_up(
     sys::unshare_mounts().at(LaunchStep::MountNamespace, "unshare")?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private).at(LaunchStep::MountNamespace, "private")?;
-    // Do this before mounting anything else, because these are host paths.
+    // Hide these directories before mounting anything else, because the paths refer to the host's
+    // file system.
     for path in hide {
         cover(path)?;
     }
@@ -55,14 +57,14 @@ pub(super) fn set_up(
     replace_run(secrets, configs)
 }
 
-/// Puts an empty directory over one that the task must not see.
+/// Mounts an empty tmpfs over a directory that the task must not see.
 fn cover(path: &Path) -> Result<(), Failure> {
     rustix::mount::mount("tmpfs", path, "tmpfs", READ_ONLY, HIDDEN_OPTIONS)
         .at(LaunchStep::Hide, &path.to_string_lossy())
 }
 
-/// Gives the task private terminals and message queues. The host's belong to other processes,
-/// possibly of the same user.
+/// Gives the task private terminals and message queues. Those on the host belong to other
+/// processes, possibly of the same user.
 fn refresh_devices() -> Result<(), Failure> {
     let executes_nothing = MountFlags::NOSUID | MountFlags::NOEXEC;
     if is_directory("/dev/pts") {
@@ -137,7 +139,7 @@ fn attach(mount: OwnedFd, path: impl rustix::path::Arg) -> Result<(), Errno> {
     rustix::mount::move_mount(mount, "", CWD, path, flags)
 }
 
-/// Makes a mount (`BIND`) or the file system behind it read-only.
+/// Makes a mount read-only if `what` is `BIND`. Otherwise makes its whole file system read-only.
 fn seal(path: impl rustix::path::Arg, what: MountFlags) -> Result<(), Errno> {
     rustix::mount::mount_remount(path, READ_ONLY.union(what), c"")
 }

@@ -1,5 +1,6 @@
-//! The helper between the daemon and a task's namespace. It outlives neither. It polls three
-//! descriptors: the daemon's socket, the init process's socket, and the init process's pidfd.
+//! The helper between the daemon and a task's namespace. It exits when either the daemon or the
+//! task does. It polls three descriptors: the daemon's socket, the init process's socket, and the
+//! init process's pidfd.
 
 use std::fs;
 use std::io::PipeWriter;
@@ -67,7 +68,7 @@ struct Helper {
     init: Child,
     /// The init process's pidfd, which prevents signaling another process that reuses the PID.
     init_process: OwnedFd,
-    /// `None` once the init process has closed its end.
+    /// The socket to the init process, or `None` once that process has closed its end.
     init_socket: Option<OwnedFd>,
     /// The command's pidfd, once it is running.
     command: Option<OwnedFd>,
@@ -182,8 +183,8 @@ impl Helper {
                 self.end = Some(end);
                 Ok(())
             }
-            // These need no handling here. `Created` and `Refused` only come from container
-            // helpers.
+            // Forward the other reports to the daemon unchanged. `Created` and `Refused` only come
+            // from container helpers.
             other @ (Report::Probed { .. }
             | Report::Created { .. }
             | Report::Refused(_)
@@ -219,7 +220,7 @@ impl Helper {
         let descriptors: Vec<BorrowedFd<'_>> =
             message.descriptors.iter().map(AsFd::as_fd).collect();
         channel::send(socket, &message.bytes, &descriptors, Wait::Yes)
-            .at(LaunchStep::Message, "downwards")
+            .at(LaunchStep::Message, "forwarding a request to the init process")
     }
 
     /// Writes the new user namespace's ID maps. Only a process in the parent namespace can set

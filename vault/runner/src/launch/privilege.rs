@@ -29,7 +29,8 @@ pub(super) fn drop_privileges(user: TaskUser) -> Result<(), Failure> {
     drop_groups(user)?;
     let gid = Gid::from_raw(gid);
     rustix::thread::set_thread_res_gid(gid, gid, gid).at(LaunchStep::User, "setresgid")?;
-    // Both calls need a capability that changing the user may remove.
+    // Do these two steps before changing the user, because they need a capability that the change
+    // may remove.
     bound_capabilities(kept)?;
     lock_secure_bits(kept)?;
     let uid = Uid::from_raw(uid);

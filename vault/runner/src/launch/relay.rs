@@ -44,7 +44,7 @@ fn start_one(to: impl AsFd, running: Sender<()>) -> io::Result<PipeWriter> {
 }
 
 /// Copies through a buffer. `io::copy` uses `splice`, which would hold the daemon's pipe lock while
-/// waiting for the task's.
+/// waiting for the lock on the task's pipe.
 fn copy(mut from: PipeReader, mut to: File) -> io::Result<()> {
     let mut chunk = Zeroizing::new(vec![0; CHUNK_BYTES]);
     loop {

@@ -193,7 +193,7 @@ async fn abandoned_change_finishes_and_is_audited() {
     daemon.shutdown().await;
 }
 
-/// A task that outlived the daemon would panic on a timer of the main runtime.
+/// A task that outlived the daemon would panic when it polled one of the main runtime's timers.
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_cancels_low_priority_tasks() {
     let (_folder, daemon) = daemon().await;
@@ -206,7 +206,7 @@ async fn shutdown_cancels_low_priority_tasks() {
     assert!(connection.is_finished());
 }
 
-/// Returns the records of all logs, log by log.
+/// Returns the records of all audit logs, one log after another.
 fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
     audit.flush().unwrap();
     let (filter, span) = (Filter::default(), Span { from: 0, is_backwards: false, limit: 10_000 });

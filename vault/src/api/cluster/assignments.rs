@@ -77,8 +77,8 @@ pub(in crate::api) async fn stream_assignments(
     }
 }
 
-/// Returns the tasks that an engine has reported on, plus as many others as fit, since it may
-/// already have received them.
+/// Returns the tasks that an engine may already know: those that it has reported on, plus as many
+/// others as fit in one message.
 fn known_to(manager: &Manager, now: &Assignments) -> Assignments {
     let view = manager.consensus().view();
     let bytes = |task: &Assignment| {
@@ -112,7 +112,7 @@ struct AssignmentStream {
     /// The sequence number of the last message.
     count: u64,
     is_begun: bool,
-    /// Whether the last message indicated that more would follow.
+    /// Whether the last message was marked as incomplete, meaning that more changes follow.
     has_more: bool,
     part: Vec<AssignmentChange>,
     bytes: usize,
@@ -120,8 +120,8 @@ struct AssignmentStream {
     filled: BTreeMap<TaskId, Vec<(Class, String)>>,
 }
 
-/// A message to an engine is sent once it exceeds this size, which it can do by one value. Old
-/// engines accept at most 4 MiB.
+/// The size at which a message to an engine is sent. The message can exceed this size by at most
+/// one value. Old engines accept at most 4 MiB.
 const ENGINE_BYTES: usize = 2 << 20;
 
 impl AssignmentStream {
@@ -196,7 +196,8 @@ impl AssignmentStream {
         };
         let filled = match templates::fill(manager, id, node, task, container).await {
             Ok(filled) => filled,
-            // The engine has the container already, and needs only its desired state.
+            // Ignore the error, because the engine has already created the container and only needs
+            // its desired state.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
                 let (state, at) = (TaskState::Rejected, clock::now());
@@ -272,7 +273,7 @@ fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let opened = manager.open_version(key.class, key.object, found);
     let opened = opened.inspect_err(|error| {
         let (object, version) = (key.object, key.version);
-        tracing::error!(%object, version, %error, "cannot send a node the value that its task needs");
+        tracing::error!(%object, version, %error, "cannot decrypt a secret or config for a node's task");
     });
     // This buffer, and the transport's, are wiped when they are freed.
     let data = opened.ok()?.expose().to_vec();

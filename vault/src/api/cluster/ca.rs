@@ -25,7 +25,8 @@ impl Ca for Daemon {
         _request: Request<swarmkit::GetRootCaCertificateRequest>,
     ) -> Result<Response<swarmkit::GetRootCaCertificateResponse>, Status> {
         let manager = self.manager()?;
-        // The caller checks this against a join token, so return the old root during a rotation.
+        // The caller checks this certificate against a join token, so return the old root during a
+        // rotation.
         let view = manager.consensus().view();
         let certificate = view.state.cluster().map_or_else(
             || manager.tls().roots().as_bytes().to_vec(),
@@ -56,7 +57,8 @@ impl NodeCa for Daemon {
             Ok(node_spec::Availability::Drain) => Availability::Drain,
             Err(_) => return Err(Status::invalid_argument("unknown availability")),
         };
-        // Take turns, because all calls waiting on the same leader response resume at once.
+        // Limit concurrency, because all calls that are waiting for the same response from the
+        // leader resume at once.
         let issuing = Box::pin(issue_to(&manager, proven, &asked, availability));
         let id = self.turns.take(issuing).await?;
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {

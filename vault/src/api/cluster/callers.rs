@@ -17,21 +17,23 @@ pub(in crate::api) fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> 
     NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
-/// Returns the calling manager's record, which must list the key that it authenticated with. The
-/// gate admits callers whose records may not have arrived yet, so a certificate is not sufficient.
+/// Returns the calling manager's node record, which must list the key that the caller authenticated
+/// with. A certificate alone is not sufficient, because the gate also admits callers whose records
+/// have not been replicated here yet.
 pub(in crate::api) fn manager_record<'a>(
     claim: Option<&Claim>,
     state: &'a State,
 ) -> Result<&'a Arc<Node>, Status> {
     let node = claim.and_then(|claim| {
         let node = state.node(NodeId::parse(&claim.node).ok()?)?;
-        let is_proven = node.is_proven_by(KeyPin(*claim.key.bytes()));
+        let is_proven = node.accepts_key(KeyPin(*claim.key.bytes()));
         (is_proven && node.role == Role::Manager).then_some(node)
     });
     node.ok_or_else(|| Status::permission_denied("this node is not a manager"))
 }
 
-/// Returns the member that calls on the peer link, unless this state has applied its removal.
+/// Returns the ID of the Raft member that is calling over the peer link. Fails if `state` shows
+/// that the member has been removed.
 pub(in crate::api) fn member<T>(
     request: &Request<T>,
     manager: &Manager,

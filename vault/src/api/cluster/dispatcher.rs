@@ -218,7 +218,7 @@ impl Dispatcher for Daemon {
         let (messages, update) = mpsc::channel(1);
         let telling = assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
         let telling = self.node_runtime.spawn(telling);
-        manager.sessions().telling(id, session, telling.abort_handle());
+        manager.sessions().set_stream_task(id, session, telling.abort_handle());
         Ok(Response::new(Box::pin(ReceiverStream::new(update))))
     }
 }

@@ -13,9 +13,9 @@ use coffer_proto::swarmkit;
 
 use super::task_message::{task_to, wire_id};
 
-/// Builds a standard SwarmKit task. Each version becomes a separate object, because an engine
-/// assumes that values never change. `registry` holds the image pull credentials in the engine's
-/// format.
+/// Builds a standard SwarmKit task. Each version of a secret or config becomes a separate object,
+/// because an engine assumes that values never change. `registry` holds the image pull credentials
+/// in the engine's format.
 pub(in crate::api) fn task(
     id: TaskId,
     node: NodeId,

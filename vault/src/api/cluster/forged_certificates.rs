@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 /// The time allowed for a certificate issued by another manager to be replicated here.
 const REPLICATION_GRACE: Duration = Duration::from_secs(5);
-/// The maximum number of suspects tracked at once. This many is enough to detect an attacker who
-/// has more.
+/// The maximum number of suspect certificates tracked at once. Any more can be ignored, because one
+/// forged certificate is enough to detect a leak.
 const SUSPECTS_MAX: usize = 256;
 
 /// Recently presented certificates that are not yet in the issuance log.

@@ -14,7 +14,7 @@ use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::managers_server::Managers;
-use coffer_raft::{View, carried_to};
+use coffer_raft::{View, data_keys_to};
 use coffer_storage::rollovers;
 use tonic::{Request, Response, Status};
 
@@ -39,9 +39,9 @@ impl Managers for Daemon {
         }
         let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
         manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
-        // Read the keys before the state, so that a demoted node cannot get a key created after its
-        // demotion.
-        let keys = manager.keys().carried();
+        // Read the keys before checking the state for a demotion, so that a demoted node cannot get
+        // a key that was created after its demotion.
+        let keys = manager.keys().export();
         let view = manager.read().await?;
         let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
         let locked = manager.lock_of(cluster.ok_or_else(being_demoted)?)?;
@@ -51,14 +51,14 @@ impl Managers for Daemon {
             raft_id,
             recovery_epoch: manager.membership().recovery_epoch,
             membership: Some(members_to(&view.members())),
-            keys: carried_to(&keys),
+            keys: data_keys_to(&keys),
             lock_version: locked.as_ref().map_or(0, |locked| locked.version),
             unlock_key: locked.map_or_else(Vec::new, |locked| locked.key.expose().to_vec()),
         }))
     }
 
-    /// Lists the managers from local state, even without a majority. The caller compares several
-    /// responses.
+    /// Lists the managers from local state, even without a majority. This is safe because the
+    /// caller compares the responses of several managers.
     async fn list(
         &self,
         request: Request<v1::ListManagersRequest>,
@@ -82,11 +82,11 @@ impl Managers for Daemon {
     ) -> Result<Response<v1::KeyringResponse>, Status> {
         // Read the keys before the linearizable read, because a lagging manager may already have a
         // key that was created after the caller's removal.
-        let keys = self.manager()?.keys().carried();
+        let keys = self.manager()?.keys().export();
         let (manager, view) = self.view().await?;
         let node = member(&request, &manager, &view.state)?;
         tracing::info!(%node, "sending the data keys to a manager");
-        Ok(Response::new(v1::KeyringResponse { keys: carried_to(&keys) }))
+        Ok(Response::new(v1::KeyringResponse { keys: data_keys_to(&keys) }))
     }
 
     async fn renew(
@@ -146,7 +146,8 @@ impl Managers for Daemon {
         let service = service.map_err(|_| Status::invalid_argument("invalid service ID"))?;
         let (lines, work) =
             logs::from_this_manager(self.output(manager), service, logs::range_of(&asked));
-        // The manager is acting for one of its own callers, which may be any tenant.
+        // Limit this work like any other caller's, because the other manager may be requesting the
+        // logs for any tenant.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
         Ok(Response::new(lines))
     }
@@ -200,7 +201,8 @@ async fn require_admissible(
     let raft_id =
         node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(being_demoted)?;
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
-        // It would return with an empty log under a Raft ID that has acknowledged entries.
+        // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
+        // entries.
         return Err(Status::failed_precondition(format!(
             "node {0} is already a manager. If it lost its files, run on a manager: coffer node demote {0}",
             node.id

@@ -40,12 +40,13 @@ impl Peers for Daemon {
             node.is_some_and(|node| node.seat.peer_key == Some(key))
         };
         let member = manager.dialer().peer_with(key);
-        // A non-voting manager may have missed both the caller's new key and its new address.
+        // If this manager is not a voter, it may have missed both the caller's new key and its new
+        // address. Authenticate the caller by its key rollovers instead.
         let successor = || {
             let is_voter = manager.consensus().raft_status().is_voter(own.raft_id);
             let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
             let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
-            (!manager.dialer().is_shunned(raft_id)).then_some((id, raft_id))
+            (!manager.dialer().is_reported_removed(raft_id)).then_some((id, raft_id))
         };
         let admitted = || present.into_iter().find(is_admitted);
         let caller = member.or_else(admitted).or_else(successor);

@@ -9,7 +9,8 @@ use crate::metrics::cluster_health::ClusterHealth;
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     let ClusterHealth { standing, facts, .. } = ClusterHealth::of(manager);
-    // The leader includes itself, so that all managers show the same table.
+    // Only the leader reports the members' progress. It includes itself, so that all managers show
+    // the same table.
     let followers = standing.members.iter().filter(|_| standing.is_leader);
     let followers = followers.map(|one| v1::FollowerState {
         node_id: one.node_id.clone(),

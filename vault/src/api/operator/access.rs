@@ -153,7 +153,8 @@ impl Access for Daemon {
         request: Request<v1::ListAccessRequest>,
     ) -> Result<Response<v1::ListAccessResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        // Use the cursor as is, because provider group names are not case-folded.
+        // Do not convert the cursor to lowercase, because the names of an OIDC provider's groups
+        // are case-sensitive.
         let (after, (_, limit)) =
             (&request.get_ref().after, convert::page(request.get_ref().limit, ""));
         let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
@@ -184,7 +185,8 @@ impl Access for Daemon {
         };
         let mut own = state.policy().bindings_of(binding.subject.as_str()).iter();
         let replaced = own.find(|one| one.is(&binding) && manager.now() < one.until);
-        // A caller who may grant the binding may also see everything counted here.
+        // These counts need no filtering, because a caller who may grant the binding may also see
+        // everything that it covers.
         let mut answer = Response::new(v1::GrantResponse {
             index,
             replaced_until: replaced.map(|one| end_to(one.until)),

@@ -86,7 +86,7 @@ impl AuditService for Daemon {
                 node: String::new(),
             }),
             Err(broken) => {
-                answer.problems.push(format!("the log of opens is damaged: {broken}"));
+                answer.problems.push(format!("the secret access log is damaged: {broken}"));
             }
         }
         Ok(Response::new(answer))

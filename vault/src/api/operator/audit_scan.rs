@@ -35,7 +35,8 @@ async fn scan_in<T: Send + 'static>(
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let permit = permit_from(permits, is_owner)?;
-    // Dropped with this future when the call ends or is canceled.
+    // The scan uses this `Arc` to detect cancellation, because it is dropped when the call ends or
+    // is canceled.
     let caller = Arc::new(());
     let waits = Arc::downgrade(&caller);
     let reading = spawn_blocking(move || {

@@ -192,7 +192,8 @@ async fn read<T: Send + 'static>(
             Ok(Some(piece)) => drop(sender.send(Ok(piece.data)).await),
             Ok(None) => break,
             Err(status) => {
-                // The reader must not mistake this for the end of the file.
+                // Send an error, so that the reader does not mistake the failed upload for the end
+                // of the file.
                 sender.send(Err(io::ErrorKind::ConnectionAborted.into())).await.ok();
                 failed = Some(status);
                 break;

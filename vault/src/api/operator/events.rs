@@ -16,8 +16,9 @@ use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::payer;
 use crate::node::Daemon;
 
-/// The size of both the batch and the queue for a slow watcher. Other events stay in the ring
-/// buffer. At up to 4 KiB per event, both fit in a call's memory reservation.
+/// The maximum number of events in a batch, and in the queue to a slow watcher. Other events stay
+/// in the ring buffer. At up to 4 KiB per event, the batch and the queue together fit in a call's
+/// memory reservation.
 const WAITING_MAX: usize = 8;
 
 /// The response metadata key for the time of the last event that may be missing, in nanoseconds
@@ -82,7 +83,8 @@ async fn send(
     let mut applied = events.applied();
     loop {
         for event in batch {
-            // Check permissions only after a slot is free, which may be much later.
+            // Wait for room in the queue before checking permissions, because they may change
+            // during the wait.
             let Ok(room) = watcher.reserve().await else { return };
             if reader.rights().sees(&event) {
                 room.send(Ok(message(event)));

@@ -21,8 +21,8 @@ pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 
 /// Adds the holders, the lagging holders and the canary to an object's description.
 ///
-/// Holders in services that the caller may not see are counted anonymously, because operators
-/// disable an old password once it has no holders left.
+/// Holders in services that the caller may not see are still counted, but without names. The count
+/// must be complete, because operators disable an old password once it has no holders left.
 pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value: &mut v1::Value) {
     let holdings = state.holdings(object);
     let sees = |service: &str| rights.may(Verb::See, Kind::Service, service);
@@ -76,7 +76,8 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
     }
     let last = state.canary_outcome(object.id)?;
     let reason = match &last.result {
-        // The reason may quote a command or a health check's output.
+        // Only show the reason to callers who may read the service, because it may quote a command
+        // or a health check's output.
         CanaryResult::Failed(failure)
             if failure.service.is_empty()
                 || rights.may(Verb::Read, Kind::Service, &failure.service) =>

@@ -33,7 +33,9 @@ static CHALLENGE_KEY: LazyLock<hmac::Key> =
 pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
     let key = context.actor.as_ref().and_then(|actor| actor.key);
     key.ok_or_else(|| {
-        Status::failed_precondition("a caller on the manager's own machine has no session")
+        Status::failed_precondition(
+            "logging in and out only applies to remote callers, not to the local socket",
+        )
     })
 }
 

@@ -26,7 +26,7 @@ use crate::node::OutputSources;
 
 /// The capacity of each of the two queues to a slow reader. Other lines stay in the ring buffers.
 const LINES_WAITING_MAX: usize = 32;
-/// The maximum memory used by those queues.
+/// The maximum memory used by both queues to a slow reader, in KiB.
 pub(in crate::api) const WAITING_KIB: usize = 2 * LINES_WAITING_MAX * LINE_KIB_MAX;
 /// How long a worker may take to send its existing output.
 const WORKER_LOGS_TIMEOUT: Duration = Duration::from_mins(1);
@@ -105,8 +105,9 @@ async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
     }
 }
 
-/// Returns the other managers to query: those that run the service's tasks, and the leader if
-/// workers do. When following, all are queried, because that may change.
+/// Returns the other managers to query: those that run the service's tasks, plus the leader if any
+/// task runs on a worker. When following logs, all managers are queried, because tasks and
+/// leadership can move.
 fn managers_to_query(
     state: &State,
     own: NodeId,
@@ -267,7 +268,8 @@ async fn workers(
             } else if let Some(node) = view.state.node(node).filter(|_| leads) {
                 missing.insert(node.hostname.clone());
             } else {
-                // Until now, another manager has been receiving this worker's output.
+                // The worker is connected to another manager, which is relaying its output. If it
+                // connects here later, resume from this time.
                 gathering.since.extend(tasks.into_iter().map(|task| (task, asked_at)));
             }
         }

@@ -1,5 +1,5 @@
-//! The `Policy` service, which manages access as a file. The core parses the file and computes the
-//! plan.
+//! The `Policy` service, which exports and applies the access policy as a file. `coffer_core`
+//! parses the file and computes the plan.
 
 use coffer_core::access::{Names, PolicyChange, PolicyFile};
 use coffer_core::id::ObjectId;

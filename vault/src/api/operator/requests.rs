@@ -100,8 +100,8 @@ impl Daemon {
     }
 }
 
-/// Checks the change against a view before proposing it. Making a request needs no permission, so
-/// rejected ones must be kept out of the log.
+/// Validates a change against the current state, and then proposes it. Any caller may request a
+/// role, so invalid requests must be rejected before they reach the Raft log.
 async fn propose(
     manager: &Manager,
     context: RequestContext,

@@ -41,10 +41,11 @@ impl Roots for Daemon {
         });
         let key = Zeroizing::new(key?);
         let context = context?;
-        let external = parse_external_cas(&wire.external).map_err(|error| of_brought(&error))?;
+        let external =
+            parse_external_cas(&wire.external).map_err(|error| of_supplied_root(&error))?;
         let brought = SuppliedRoot::parse(wire.certificate, key, !external.is_empty());
         let wanted = RootRotationOptions {
-            brought: brought.map_err(|error| of_brought(&error))?,
+            brought: brought.map_err(|error| of_supplied_root(&error))?,
             external,
             lifetime_secs: wire.lifetime_secs,
             is_for_all: wire.for_all,
@@ -98,7 +99,7 @@ impl Roots for Daemon {
     ) -> Result<Response<v1::SignByResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let external = parse_external_cas(&request.get_ref().external);
-        let external = external.map_err(|error| of_brought(&error))?;
+        let external = external.map_err(|error| of_supplied_root(&error))?;
         let manager = self.manager()?;
         let changed = manager.sign_by(context, external).await.map_err(|error| of_root(&error))?;
         Ok(Response::new(v1::SignByResponse { index: changed.index }))
@@ -106,7 +107,8 @@ impl Roots for Daemon {
 }
 
 fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, Status> {
-    let cluster = state.cluster().ok_or_else(|| Status::failed_precondition("no cluster yet"))?;
+    let cluster =
+        state.cluster().ok_or_else(|| Status::failed_precondition("there is no cluster yet"))?;
     let standing = manager.consensus().raft_status();
     let leader = standing.leader_member().and_then(|one| NodeId::parse(&one.node_id).ok());
     let outlook = state.root_outlook(leader, manager.now().secs());
@@ -126,7 +128,7 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
     })
 }
 
-fn of_brought(error: &SuppliedRootError) -> Status {
+fn of_supplied_root(error: &SuppliedRootError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -177,7 +179,7 @@ fn of_root(error: &RootError) -> Status {
             let mut said = error.to_string();
             let mut cause = std::error::Error::source(error);
             while let Some(next) = cause {
-                // A transparent error repeats its source's message.
+                // Skip duplicates, because a transparent error repeats its source's message.
                 let next_said = next.to_string();
                 if !said.ends_with(&next_said) {
                     said = format!("{said}: {next_said}");

@@ -13,7 +13,9 @@ use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::filter::Filters;
 use coffer_core::template;
 use coffer_manager::controllers::secret_drivers;
-use coffer_manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers, RequestContext};
+use coffer_manager::{
+    Changed, GuessCharge, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
+};
 use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
@@ -296,13 +298,13 @@ pub(in crate::api) async fn rotate_secrets(
         let mut are_new = places.iter();
         versions.retain(|_| are_new.next() != Some(&false));
         if versions.is_empty() {
-            guess.into_iter().for_each(Guess::forgive);
+            guess.into_iter().for_each(GuessCharge::refund);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
             return Ok(convert::touching(v1::RotateValuesResponse { numbers, index }, compared));
         }
     }
     let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;
-    guess.into_iter().for_each(Guess::forgive);
+    guess.into_iter().for_each(GuessCharge::refund);
     let Changed { index, objects, numbers, .. } = changed;
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
@@ -378,7 +380,7 @@ pub(in crate::api) async fn update_secret(
         if !is_same {
             return Err(RequestError::OnlyLabels.into());
         }
-        guess.into_iter().for_each(Guess::forgive);
+        guess.into_iter().for_each(GuessCharge::refund);
     }
     let checked = context.and_then(|context| {
         let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;

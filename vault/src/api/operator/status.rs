@@ -34,7 +34,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
     let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
-        cure: "run coffer status on a manager; tasks here keep running".to_owned(),
+        cure: "run coffer status on a manager; this node's tasks keep running".to_owned(),
         urgent: true,
     };
     let through = worker.seen().through;
@@ -65,7 +65,7 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     rights.hide_from(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
     if !rights.may(Verb::See, Kind::Secret, "*") {
-        // The failure message may name a secret.
+        // Hide failure messages from this caller, because they may name a secret.
         controllers
             .iter_mut()
             .filter(|one| !one.failure.is_empty())

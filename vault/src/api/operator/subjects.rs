@@ -135,8 +135,9 @@ fn login_to(state: &State, login: &Login) -> String {
     }
 }
 
-/// Describes an identity or group as the caller may see it. A team lead sees only subjects with
-/// bindings within the team's names, and only those bindings.
+/// Describes an identity or group, limited to what the caller may see. A caller whose rights cover
+/// only some names, such as a team lead, sees only the bindings within those names and the subjects
+/// that have them.
 pub(super) fn subject_to(
     state: &State,
     rights: &Rights,

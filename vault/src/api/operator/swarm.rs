@@ -223,7 +223,8 @@ impl Swarm for Daemon {
             .try_for_each(|need| rights.require(need))
             .or_status()?;
         let tokens = self.join_tokens().await?;
-        // This token lets any machine become a manager and obtain every secret.
+        // Restrict the manager token, because it lets any machine become a manager and obtain every
+        // secret.
         let is_shown = rights.may(Verb::Write, Kind::Cluster, "");
         Ok(Response::new(JoinTokensResponse {
             worker: tokens.worker.to_string(),
@@ -252,7 +253,8 @@ impl Swarm for Daemon {
             return would_change(&manager, &context, Some("change the settings of the swarm"))
                 .await;
         }
-        // Both changes require the same permission.
+        // Both changes require the same permission, so a denial cannot leave the update half
+        // applied.
         if !settings.is_empty() {
             manager
                 .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
@@ -355,7 +357,8 @@ impl Swarm for Daemon {
     }
 }
 
-/// Handles a dry run. `roots` describes the part of the change that only root may make.
+/// Handles a dry run by checking that the change would be allowed. If the change requires root,
+/// `roots` describes it for the error message.
 pub(in crate::api) async fn would_change<T: Default>(
     manager: &Manager,
     context: &coffer_manager::RequestContext,

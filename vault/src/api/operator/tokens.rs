@@ -46,8 +46,8 @@ impl Tokens for Daemon {
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        // The state's clock only advances on writes, so a token may have expired since the last
-        // one.
+        // The state's clock only advances on writes. Use the current time if it is later, because a
+        // token may have expired since the last write.
         let now = view.state.clock().max(manager.now());
         let tokens = view.state.tokens().iter().map(|token| listed(token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))

@@ -78,8 +78,8 @@ pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer
     policy.issuers().map(one).collect()
 }
 
-/// Returns the named OIDC provider, or the only one if no name is given. This is public, because
-/// the details appear in every login page's URL.
+/// Returns the named OIDC provider, or the only provider if no name is given. No authentication is
+/// needed, because the same details appear in the URL of every login page.
 pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status> {
     let all: Vec<_> = policy.issuers().filter(|one| one.client.is_some()).collect();
     let is_meant = |one: &&&Arc<Issuer>| {

@@ -1,5 +1,5 @@
-//! A TLS client of Docker's API. It stays connected only while the current TLS files accept it and
-//! none of its certificates has expired.
+//! A Docker API client that authenticated with a TLS certificate. It stays connected only while the
+//! current `--tls-ca` file trusts it and none of its certificates has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,8 +59,8 @@ impl Client {
     /// expired.
     pub(super) fn verify(&mut self) -> Result<(), ClientRejection> {
         let now_secs = clock::now().secs();
-        // Verify the chain first. Anyone can present a certificate, and only those from the CA
-        // deserve a warning.
+        // Verify the chain first. Anyone can present a certificate, so the checks below should only
+        // cause warnings for certificates that the CA issued.
         if now_secs > self.good_until_secs {
             let present =
                 self.present.borrow_and_update().clone().ok_or(ClientRejection::Closed)?;

@@ -58,7 +58,7 @@ pub(super) struct Files {
 
 /// The result of reading the files.
 pub(super) struct LoadedFiles {
-    /// `None` while there is no usable CA.
+    /// The client verifier, or `None` while there is no usable CA.
     pub(super) present: Option<Arc<ClientTrust>>,
     /// The problem with the files, if any.
     pub(super) trouble: Option<RemoteError>,

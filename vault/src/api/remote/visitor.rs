@@ -91,7 +91,8 @@ impl RemoteCaller {
             .map_or_else(String::new, |refused| refused.text)
     }
 
-    /// Completes when the connection must close. An unknown key gets `login_timeout`.
+    /// Completes when the connection must close. A peer with an unknown key has `login_timeout` to
+    /// log in.
     pub(super) async fn ended(&mut self, daemon: &Daemon, login_timeout: Duration) {
         match self {
             Self::Client(client) => {

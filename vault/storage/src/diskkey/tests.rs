@@ -85,7 +85,7 @@ fn tampered_slot_is_rejected_despite_valid_digest() {
 }
 
 #[test]
-fn new_keys_are_appended_and_old_ones_removable() {
+fn disk_keys_can_be_added_and_removed() {
     let key = DiskKey::filled(|bytes| bytes.fill(1)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(2);
     let change = key.change(Some((&unlock_key(9), 1)), Some(&fill), &mut nonces()).unwrap();

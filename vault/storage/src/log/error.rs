@@ -23,7 +23,7 @@ pub enum LogError {
     #[error("log: entries before index {first} are missing")]
     EntriesMissing { first: u64 },
     #[error(
-        "log/{file} is missing, or the log is an older copy: this should be the newest segment"
+        "log/{file} is missing, or the log is an older copy: that file should be the newest segment"
     )]
     NewestMissing { file: String },
     #[error("{file}: offset {offset}: damaged, or belongs to another node")]

@@ -43,7 +43,7 @@ const TAG_AT: usize = 32;
 /// The material that segment keys are derived from. Clones share the disk key.
 #[derive(Clone)]
 pub struct LogKey {
-    /// The cluster and node IDs.
+    /// The cluster and node IDs, which bind the log to this node.
     pub context: Vec<u8>,
     pub disk_key: Arc<DiskKey>,
 }
@@ -55,8 +55,8 @@ pub(super) struct SegmentKey {
 }
 
 impl LogKey {
-    /// Derives a segment's key from a disk key generation. An unknown generation yields a key that
-    /// opens nothing.
+    /// Derives a segment's key from the disk key of the given generation. If the generation is
+    /// unknown, the resulting key cannot decrypt anything.
     pub(super) fn segment(&self, number: u64, salt: &[u8; 32], generation: usize) -> SegmentKey {
         let disk_key = self.disk_key.generation(generation);
         let prk = Salt::new(HKDF_SHA256, salt).extract(disk_key.unwrap_or(&[0; 32]));
@@ -75,7 +75,7 @@ pub(super) enum FormatError {
     Absent,
     /// The data is malformed or fails authentication.
     Damaged,
-    /// Written by a newer program.
+    /// The data has an unsupported format version, probably because a newer release wrote it.
     Version(u16),
 }
 
@@ -139,7 +139,7 @@ pub(super) struct Batch {
     pub previous_tag: [u8; TAG],
     pub tag: [u8; TAG],
     pub body: Zeroizing<Vec<u8>>,
-    /// Bytes on disk, padding included.
+    /// The batch's size on disk in bytes, including padding.
     pub length: usize,
 }
 
@@ -219,7 +219,7 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
 
 impl SegmentKey {
     /// Builds the nonce for a counter. Nonces are never reused, because each counter is used once
-    /// per segment and every start opens a new segment.
+    /// per segment and every restart opens a new segment.
     fn nonce(counter: u64) -> Nonce {
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&counter.to_le_bytes());
@@ -237,7 +237,7 @@ impl SegmentKey {
         tag.as_ref().try_into().expect("the cipher's tag has 16 bytes")
     }
 
-    /// Opens a body that is followed by its tag, in place.
+    /// Decrypts a buffer in place. The buffer contains the body, followed by its tag.
     fn open(&self, counter: u64, data: &[u8], body_and_tag: &mut [u8]) -> Option<()> {
         let aad = self.associated(data);
         self.key.open_in_place(Self::nonce(counter), aad, body_and_tag).ok().map(|_| ())

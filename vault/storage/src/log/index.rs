@@ -13,7 +13,7 @@ use super::record::{Position, Record, decode};
 use super::window::{BATCH_CHUNK_BYTES, Window};
 use crate::folder::Folder;
 
-/// The first entry of every batch, grouped by segment, oldest first.
+/// The index of the first entry in every batch, grouped by segment, oldest first.
 #[derive(Clone, Default)]
 pub(super) struct Index(Arc<Mutex<VecDeque<IndexedSegment>>>);
 
@@ -36,7 +36,7 @@ struct BatchLocation {
     salt: [u8; 32],
     generation: usize,
     block: u32,
-    /// The first entry in a later batch.
+    /// The index of the first entry in the next batch, or `u64::MAX` if there is none.
     next: u64,
 }
 
@@ -61,26 +61,26 @@ impl Index {
 
     /// Returns each segment's number and disk usage, oldest first.
     pub(super) fn sizes(&self) -> Vec<(u64, u64)> {
-        self.0.lock().iter().map(|stretch| (stretch.number, stretch.bytes)).collect()
+        self.0.lock().iter().map(|segment| (segment.number, segment.bytes)).collect()
     }
 
     /// Returns a segment's disk key generation and disk usage.
     pub(super) fn kind(&self, number: u64) -> Option<(usize, u64)> {
-        let stretches = self.0.lock();
-        let found = stretches.iter().find(|stretch| stretch.number == number);
-        found.map(|stretch| (stretch.generation, stretch.bytes))
+        let segments = self.0.lock();
+        let found = segments.iter().find(|segment| segment.number == number);
+        found.map(|segment| (segment.generation, segment.bytes))
     }
 
     /// Returns the oldest disk key generation that any segment uses.
     fn oldest_generation(&self) -> Option<usize> {
-        self.0.lock().iter().map(|stretch| stretch.generation).min()
+        self.0.lock().iter().map(|segment| segment.generation).min()
     }
 
     /// Records that an entry is in the newest segment, in the batch at `offset`.
     pub(super) fn entry(&self, index: u64, offset: usize) {
         let block = u32::try_from(offset / BATCH_ALIGN).expect("a segment is at most 1 GiB long");
-        let mut stretches = self.0.lock();
-        let Some(newest) = stretches.back_mut() else { return };
+        let mut segments = self.0.lock();
+        let Some(newest) = segments.back_mut() else { return };
         if newest.batches.last().is_none_or(|(_, last)| *last != block) {
             newest.batches.push((index, block));
         }
@@ -88,24 +88,24 @@ impl Index {
 
     /// Forgets the entries after the given index.
     pub(super) fn truncate(&self, after: Option<u64>) {
-        for stretch in self.0.lock().iter_mut().rev() {
-            let kept = stretch.batches.partition_point(|(first, _)| Some(*first) <= after);
-            stretch.batches.truncate(kept);
+        for segment in self.0.lock().iter_mut().rev() {
+            let kept = segment.batches.partition_point(|(first, _)| Some(*first) <= after);
+            segment.batches.truncate(kept);
         }
     }
 
     /// Removes a segment from the index.
     pub(super) fn release(&self, number: u64) {
-        self.0.lock().retain(|stretch| stretch.number != number);
+        self.0.lock().retain(|segment| segment.number != number);
     }
 
     /// Returns the first entry in the last `bytes` bytes of the log, or `None` if the log is
     /// shorter.
     fn first_of_last(&self, bytes: u64) -> Option<u64> {
         let block = u64::try_from(BATCH_ALIGN).expect("sizes fit in 64 bits");
-        let stretches = self.0.lock();
-        let batches = stretches.iter().rev().flat_map(|stretch| {
-            stretch.batches.iter().rev().map(|(first, start)| (stretch.number, *first, *start))
+        let segments = self.0.lock();
+        let batches = segments.iter().rev().flat_map(|segment| {
+            segment.batches.iter().rev().map(|(first, start)| (segment.number, *first, *start))
         });
         let (mut seen, mut behind) = (0_u64, None::<(u64, u32)>);
         for (number, first, start) in batches {
@@ -122,27 +122,28 @@ impl Index {
         None
     }
 
-    /// Returns the last entry to purge so that the remaining segments fit in `bytes`.
+    /// Returns the index up to which entries must be purged for the remaining segments to fit in
+    /// `bytes`.
     fn last_beyond(&self, bytes: u64) -> Option<u64> {
         let (mut taken, mut next) = (0_u64, None::<u64>);
-        for stretch in self.0.lock().iter().rev() {
-            taken = taken.saturating_add(stretch.bytes);
+        for segment in self.0.lock().iter().rev() {
+            taken = taken.saturating_add(segment.bytes);
             if taken > bytes {
                 return next?.checked_sub(1);
             }
-            next = stretch.batches.first().map(|(first, _)| *first).or(next);
+            next = segment.batches.first().map(|(first, _)| *first).or(next);
         }
         None
     }
 
     fn find(&self, index: u64) -> Option<BatchLocation> {
-        let stretches = self.0.lock();
+        let segments = self.0.lock();
         let mut next = u64::MAX;
-        for stretch in stretches.iter().rev() {
-            let behind = stretch.batches.partition_point(|(first, _)| *first <= index);
-            next = stretch.batches.get(behind).map_or(next, |(first, _)| *first);
-            let IndexedSegment { number, salt, generation, .. } = *stretch;
-            if let Some((_, block)) = behind.checked_sub(1).and_then(|at| stretch.batches.get(at)) {
+        for segment in segments.iter().rev() {
+            let behind = segment.batches.partition_point(|(first, _)| *first <= index);
+            next = segment.batches.get(behind).map_or(next, |(first, _)| *first);
+            let IndexedSegment { number, salt, generation, .. } = *segment;
+            if let Some((_, block)) = behind.checked_sub(1).and_then(|at| segment.batches.get(at)) {
                 return Some(BatchLocation { number, salt, generation, block: *block, next });
             }
         }
@@ -263,8 +264,8 @@ impl LogReader {
         self.index.oldest_generation()
     }
 
-    /// Returns the last entry to purge so that the log fits in `bytes`, or `None` if no purge is
-    /// needed.
+    /// Returns the index up to which entries must be purged for the log to fit in `bytes`, or
+    /// `None` if no purge is needed.
     pub fn last_beyond(&self, bytes: u64) -> Option<u64> {
         self.index.last_beyond(bytes)
     }

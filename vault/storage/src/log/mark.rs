@@ -1,5 +1,5 @@
-//! The mark file, which records the newest segment's number separately from the segments. It
-//! prevents a log that has lost its newest segment from passing as a valid, older log.
+//! The mark file, which records the newest segment's number separately from the segments. Without
+//! it, a log that has lost its newest segment would look like a valid, older log.
 //!
 //! ```text
 //! two slots of 4096 bytes, for even and odd segment numbers
@@ -83,8 +83,9 @@ impl MarkFile {
         }
         let marked = match slots {
             [Ok(even), Ok(odd)] => even.max(odd),
-            // A torn slot is acceptable if a segment newer than the intact slot exists, because the
-            // segment is written first.
+            // A partially written slot is acceptable if there is a segment newer than the one in
+            // the intact slot. The segment is written first, so this is what a crash during the
+            // update leaves behind.
             [Ok(whole), Err(_)] | [Err(_), Ok(whole)] if newest > whole => whole,
             [Err(_), _] => return Err(damaged(0)),
             [Ok(_), Err(_)] => return Err(damaged(SLOT)),

@@ -21,7 +21,7 @@ pub struct Vote {
 pub enum Record {
     /// The next entry.
     Entry(Position, Vec<u8>),
-    /// Replaces this node's vote.
+    /// A new vote, which replaces this node's previous one.
     Vote(Vote),
     /// Discards the entries after this index, or all entries if it is `None`.
     Truncate(Option<u64>),
@@ -29,9 +29,9 @@ pub enum Record {
     Purge(Position),
     /// Entries up to this one are known to be committed.
     Committed(Position),
-    /// The first record of each segment, with the end of the previous segment and the state at that
-    /// point.
-    Open(Opening),
+    /// The first record of each segment. It identifies the last batch of the previous segment, and
+    /// stores the log's state at that point.
+    Open(OpeningRecord),
     /// Confirms that the previous batch is complete. It is written when the log is idle, is not
     /// flushed, and is overwritten by the next batch.
     Seal,
@@ -39,12 +39,12 @@ pub enum Record {
 
 /// The contents of a segment's first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Opening {
+pub struct OpeningRecord {
     /// The previous segment's number, or 0 if there is none.
     pub previous: u64,
-    /// The counter of the previous segment's last batch, ignoring seals.
+    /// The counter of the previous segment's last batch, not counting seal records.
     pub previous_counter: u64,
-    /// That batch's tag.
+    /// The authentication tag of the previous segment's last batch.
     pub previous_tag: [u8; 16],
     pub vote: Option<Vote>,
     pub purged: Option<Position>,
@@ -151,7 +151,7 @@ fn decode_one(kind: u8, body: &[u8]) -> Option<Record> {
         TRUNCATE => Record::Truncate(body.option(Reader::number)?),
         PURGE => Record::Purge(body.position()?),
         COMMITTED => Record::Committed(body.position()?),
-        OPEN => Record::Open(Opening {
+        OPEN => Record::Open(OpeningRecord {
             previous: body.number()?,
             previous_counter: body.number()?,
             previous_tag: body.bytes()?,
@@ -218,7 +218,7 @@ mod tests {
             Record::Truncate(Some(9)),
             Record::Purge(position),
             Record::Committed(position),
-            Record::Open(Opening {
+            Record::Open(OpeningRecord {
                 previous: 6,
                 previous_counter: 7,
                 previous_tag: [8; 16],

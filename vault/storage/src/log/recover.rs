@@ -13,7 +13,7 @@ use super::format::{
     segment_name,
 };
 use super::index::Index;
-use super::record::{Opening, Position, Record, Vote, decode};
+use super::record::{OpeningRecord, Position, Record, Vote, decode};
 use super::window::{SCAN_CHUNK_BYTES, Window};
 use super::{EntryVisitor, LogLocation};
 use crate::folder::Folder;
@@ -31,7 +31,7 @@ pub struct Recovered {
     pub vote: Option<Vote>,
     pub committed: Option<Position>,
     pub purged: Option<Position>,
-    /// The first entry after `purged`, if any.
+    /// The index of the first entry after `purged`, if there is one.
     pub first: Option<u64>,
     /// The newest entries, with no gaps, up to the size limit. Always includes the last entry.
     pub entries: VecDeque<(Position, Vec<u8>)>,
@@ -49,19 +49,19 @@ pub(super) struct Tail {
     pub purged: Option<Position>,
     pub committed: Option<Position>,
     pub last: Option<u64>,
-    /// Number and highest entry of each segment, oldest first.
+    /// The number and highest entry index of each segment, oldest first.
     pub segments: Vec<(u64, u64)>,
     /// Files that are no longer needed and can be reused as segments.
     pub free: Vec<String>,
     /// The newest segment's opening record, if nothing else was written to it.
-    unused: Option<Opening>,
+    unused: Option<OpeningRecord>,
     /// The locations of the entries.
     pub index: Index,
 }
 
 impl Tail {
-    /// Makes the next segment replace an unused one. Otherwise, a daemon in a crash loop would add
-    /// a segment on every start and push out useful data.
+    /// Makes the next segment replace the newest one if that is unused. Otherwise, a daemon in a
+    /// crash loop would add a segment on every restart and cause useful data to be purged.
     fn replace_unused(&mut self) {
         let Some(opening) = self.unused.take() else { return };
         self.segments.pop();
@@ -89,8 +89,9 @@ pub(super) fn read(
     let names = folder.names().map_err(|source| io_error("listing", "log", source))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
     numbers.sort_unstable();
-    // A power failure can resurrect any subset of segments that were released together, so ignore
-    // those before a gap. If their entries are needed after all, that is detected below.
+    // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
+    // that were deleted together may reappear. If entries are really missing, that is detected
+    // below.
     let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
     let (released, numbers) = numbers.split_at(gap.map_or(0, |at| at + 1));
     let mut reading = Replay::new(keep_bytes, visit);
@@ -104,7 +105,8 @@ pub(super) fn read(
     reading.tail.free.extend(released.iter().map(|number| segment_name(*number)));
     let last_batch = std::mem::take(&mut reading.last_batch);
     let (mut recovered, tail) = reading.finish(released.last().copied())?;
-    // All the entries kept in memory may have been truncated.
+    // Read the last entry from disk if a truncation removed all the entries that were kept in
+    // memory.
     if let (None, Some(last)) =
         (recovered.entries.back(), tail.last.filter(|_| recovered.first.is_some()))
     {
@@ -130,9 +132,9 @@ pub(super) fn recover(
 }
 
 /// Makes the recovered data durable, since it may exist only in the page cache. The last batch is
-/// rewritten because, after a failed flush, the kernel treats pages as clean that never reached the
-/// disk. The directory is flushed too, so that a free file is not reused while it still has its old
-/// name on disk.
+/// rewritten because, after a failed flush, the kernel marks pages as clean even though they never
+/// reached the disk. The directory is flushed too, so that a spare file is not reused while it
+/// still has its old name on disk.
 fn make_durable(folder: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
     if number != 0 {
         let name = segment_name(number);
@@ -160,9 +162,9 @@ fn number_of(name: &str) -> Option<u64> {
 enum SegmentEnd {
     /// The segment ends cleanly.
     Clean,
-    /// An invalid batch with no valid batch after it.
+    /// The segment ends with an invalid batch, and no valid batch follows it.
     Torn,
-    /// An invalid or missing batch, followed by a valid later one.
+    /// A batch is invalid or missing, but a valid batch follows it.
     Damaged,
 }
 
@@ -175,11 +177,11 @@ struct Segment<'a> {
     generation: usize,
     key: SegmentKey,
     window: Window<'a>,
-    opening: Opening,
+    opening: OpeningRecord,
     first: Batch,
 }
 
-/// The previous batch, which the next one must chain to.
+/// The previous batch, which the next batch must link to.
 #[derive(Clone, Copy)]
 struct PreviousBatch {
     counter: u64,
@@ -196,8 +198,8 @@ enum NextBatch {
 }
 
 impl Segment<'_> {
-    /// Reads the batch at `at`, if it chains to `before`. Returns the opening batch if `before` is
-    /// `None`.
+    /// Reads the batch at offset `at`, provided that it links to `before`. If `before` is `None`,
+    /// returns the segment's first batch.
     fn following(
         &mut self,
         at: usize,
@@ -209,7 +211,8 @@ impl Segment<'_> {
         };
         let batch = self.window.batch(&self.key, at);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
-            // A counter is skipped when a batch overwrites a seal.
+            // Allow gaps in the counter, because a value is skipped when a batch overwrites a seal
+            // record.
             Ok(batch) if batch.counter > before.counter && batch.previous_tag == before.tag => {
                 NextBatch::Batch(batch)
             }
@@ -244,8 +247,8 @@ fn open_segment<'a>(
     }
     let first = window.batch(&segment_key, SEGMENT_HEAD).map_err(io)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
-    // A segment is renamed into place only after its opening is flushed, so this cannot be a torn
-    // tail.
+    // A segment is renamed into place only after its opening record is flushed, so an invalid first
+    // batch is corruption rather than a torn tail.
     let first = first.ok_or_else(|| damaged(SEGMENT_HEAD))?;
     let opening = match decode(&first.body).as_deref() {
         Some([Record::Open(opening)]) if opening.previous_tag == first.previous_tag => *opening,
@@ -305,10 +308,11 @@ struct Replay<'a> {
     /// The end offset of the most recently read segment.
     end: usize,
     stop: Option<SegmentEnd>,
-    /// The last entry in segments that no longer exist. All entries up to it must have been purged.
+    /// The index of the last entry in the segments that no longer exist. All entries up to that
+    /// index must have been purged.
     gone: Option<u64>,
     last: Option<u64>,
-    /// Index of the last entry, if any is left.
+    /// The index of the last entry that has not been purged or truncated, if there is one.
     last_entry: Option<u64>,
 }
 
@@ -348,7 +352,8 @@ impl<'a> Replay<'a> {
                 NextBatch::End { is_absent } => break is_absent,
             };
             let is_seal = is_seal(&batch);
-            // Seals are optional, so nothing chains to them.
+            // Do not treat a seal record as the last batch. Seals are optional, so no batch links
+            // to them.
             if !is_seal {
                 (self.tail.last_counter, self.tail.last_tag) = (batch.counter, batch.tag);
                 last = (end, batch.length);
@@ -359,7 +364,7 @@ impl<'a> Replay<'a> {
             end += batch.length;
         };
         if let Some(before) = before.filter(|_| is_newest) {
-            // Any data after a seal is left over from the file's previous use.
+            // Any data after a seal record is left over from before the file was reused.
             let is_end = is_absent || before.is_seal;
             self.stop = Some(stop(&mut segment, end, before.counter, is_end)?);
         }
@@ -378,9 +383,9 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Takes the initial state from the first segment's opening. For later segments, checks that
-    /// the opening matches the end of the previous one.
-    fn opening(&mut self, opening: &Opening) -> Result<(), LogError> {
+    /// Reads the initial state from the first segment's opening record. For later segments, checks
+    /// that the opening record matches the end of the previous segment.
+    fn opening(&mut self, opening: &OpeningRecord) -> Result<(), LogError> {
         if self.tail.last_number == 0 {
             self.recovered.vote = opening.vote;
             self.recovered.purged = opening.purged;
@@ -411,7 +416,8 @@ impl<'a> Replay<'a> {
         match record {
             Record::Entry(position, payload) => {
                 let next = self.last.map_or(0, |last| last.saturating_add(1));
-                // After a snapshot is installed, the first entry follows it and may have any index.
+                // A gap is allowed after a snapshot is installed, because the log then resumes
+                // right after the snapshot's last index.
                 let starts = self.last_entry.is_none()
                     && self
                         .recovered

@@ -144,7 +144,8 @@ fn segment_matches_golden_bytes() {
     write(&writer, vec![Record::Vote(Vote { term: 1, node: 1, committed: true }), entry(0, 10)]);
     drop(writer);
     let bytes = folder.read("0000000000000001.seg").unwrap();
-    // The header, the opening, one batch, and the seal written at shutdown.
+    // Compare four blocks: the header, the opening record, one batch, and the seal record written
+    // at shutdown.
     coffer_testkit::assert_golden("log-segment", &bytes[..4096 * 4]);
 }
 
@@ -225,8 +226,8 @@ fn torn_last_batch_is_discarded_and_reported() {
         drop(writer);
     }
     let name = "0000000000000002.seg";
-    // The batches are the opening, entry 3 and a seal. Remove the seal, so that the entry looks
-    // torn.
+    // The batches are the opening record, entry 3 and a seal record. Remove the seal and corrupt
+    // the entry, so that it looks like a torn write.
     let file = folder.file(name).unwrap();
     file.lock()[4096 * 3..4096 * 4].fill(0);
     file.lock()[4096 * 2 + 80] ^= 1;
@@ -266,8 +267,8 @@ fn size_limit_determines_entries_to_purge() {
     }
     let (_, writer) = open_memory(&folder).unwrap();
     write(&writer, vec![entry(6, 10)]);
-    // The newest segment counts at full size. Those from earlier starts take four blocks: header,
-    // opening, entry and seal.
+    // The newest segment counts at its full size. Each segment from an earlier run takes four
+    // blocks: the header, the opening record, one entry and a seal record.
     let (whole, start) = (OPTIONS.segment_bytes, 4 * 4096);
     let beyond = |bytes| writer.reader().last_beyond(bytes);
     assert_eq!(beyond(whole + 5 * start), None);
@@ -276,13 +277,14 @@ fn size_limit_determines_entries_to_purge() {
     assert_eq!(beyond(whole), Some(5));
     assert_eq!(beyond(0), None, "the current segment is always kept");
     write(&writer, vec![Record::Purge(at(3))]);
-    // Files are released after the purge is acknowledged, and before the next write is.
+    // Write another entry to wait for the purge, because files are only released after the purge is
+    // acknowledged.
     write(&writer, vec![entry(7, 10)]);
     assert_eq!(beyond(whole + 2 * start), None);
 }
 
 #[test]
-fn renewed_log_opens_without_old_disk_key() {
+fn rekeyed_log_opens_without_the_old_disk_key() {
     let (folder, key) = (Memory::default(), key());
     let disk_key = Arc::clone(&key.disk_key);
     let start = |folder: Memory, key| {

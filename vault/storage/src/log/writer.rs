@@ -1,4 +1,4 @@
-//! The log's writer thread, which seals, writes and flushes each batch before acknowledging it.
+//! The log's writer thread, which encrypts, writes and flushes each batch, then acknowledges it.
 
 mod simulated;
 
@@ -22,20 +22,20 @@ use super::format::{
 };
 use super::index::{Index, LogReader};
 use super::mark::Mark;
-use super::record::{Opening, Position, Record, encode};
+use super::record::{OpeningRecord, Position, Record, encode};
 use super::recover::Tail;
 use super::{LogKey, Options};
 use crate::folder::{Folder, StoredFile};
 use crate::pace::Pace;
 use crate::watch::Pulse;
 
-/// How long the log must be idle before a seal is written after the last batch.
+/// How long the log must be idle before a seal record is written after the last batch.
 const IDLE: Duration = Duration::from_millis(10);
 /// The number of segment files kept for reuse: the next one, and one in reserve.
 const FREE_MAX: usize = 2;
 /// The size of each write when zeroing a file, so that zeroing never occupies the disk for long.
 const ZERO_CHUNK: usize = 1 << 20;
-/// The zeroing rate. At the highest measured write rate, it finishes before half a segment fills.
+/// The rate limit for zeroing. Even at peak load, zeroing ends before half a segment fills.
 const ZERO_BYTES_PER_SECOND: u64 = 400_000_000;
 
 /// A disk failure. The last write may or may not be durable, and no later write can fix that.
@@ -51,7 +51,7 @@ pub struct Fault {
 /// A group of records that are written in order, possibly in a batch with other submissions.
 pub struct Submission {
     pub records: Vec<Record>,
-    /// Called once the records are on disk or have failed. They must not be acknowledged earlier.
+    /// Called when the records are on disk or the write has failed. Do not acknowledge them sooner.
     pub done: Option<FlushCallback>,
 }
 
@@ -60,7 +60,6 @@ pub struct LogWriter {
     queue: Option<Queue>,
     reader: LogReader,
     pulse: Pulse,
-    /// The number of segments in use.
     segments: Arc<AtomicUsize>,
     renewal: Renewal,
     thread: Option<JoinHandle<()>>,
@@ -71,7 +70,7 @@ enum Queue {
     Simulated(UnboundedSender<Submission>),
 }
 
-/// A callback that runs once records are on disk or have failed.
+/// A callback that runs once the records are on disk or the write has failed.
 type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A handle that switches the writer to the newest disk key.
@@ -85,7 +84,6 @@ impl Renewal {
     }
 }
 
-/// The parameters for starting the writer.
 pub(super) struct WriterSetup {
     pub folder: Arc<dyn Folder>,
     pub key: LogKey,
@@ -103,7 +101,7 @@ impl LogWriter {
         let reader = LogReader::new(Arc::clone(&folder), key.clone(), tail.index.clone());
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
-        let state = Opening {
+        let state = OpeningRecord {
             previous: tail.last_number,
             previous_counter: tail.last_counter,
             previous_tag: tail.last_tag,
@@ -160,7 +158,6 @@ impl LogWriter {
         Ok(Self { queue, reader, pulse, segments: count, renewal, thread })
     }
 
-    /// Returns a reader for this log.
     pub fn reader(&self) -> LogReader {
         self.reader.clone()
     }
@@ -170,7 +167,7 @@ impl LogWriter {
         self.pulse.clone()
     }
 
-    /// Returns the number of segments in use. Each start adds one, and purging releases them.
+    /// Returns the number of segments in use. Each restart adds one, and purging releases them.
     pub fn segments(&self) -> usize {
         self.segments.load(Ordering::Relaxed)
     }
@@ -215,9 +212,9 @@ struct Segment {
     file: Arc<dyn StoredFile>,
     name: String,
     key: SegmentKey,
-    /// The offset of the next batch. A seal may occupy it until then.
+    /// The offset of the next batch. A seal record may be stored there until the batch is written.
     offset: u64,
-    /// The highest counter used so far, including by seals.
+    /// The highest batch counter used so far, including the counters of seal records.
     counter: u64,
     /// The counter and tag of the last flushed batch, which the next batch chains to.
     last_counter: u64,
@@ -227,7 +224,7 @@ struct Segment {
 }
 
 impl Segment {
-    /// Seals a batch with the next counter and writes it at the current offset. Returns its tag.
+    /// Encrypts a batch with the next counter and writes it at the current offset. Returns its tag.
     fn write(&mut self, batch: &mut Vec<u8>) -> Result<[u8; 16], Fault> {
         self.counter += 1;
         let tag = finish_batch(&self.key, self.counter, &self.tag, batch);
@@ -242,12 +239,12 @@ struct Writer {
     key: LogKey,
     options: Options,
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
-    /// Number and highest entry of each segment, oldest first; the last is the current one.
+    /// The number and highest entry index of each segment, ending with the current one.
     segments: VecDeque<(u64, u64)>,
-    /// Files that may become segments.
+    /// The names of spare files that can be reused as segments.
     free: VecDeque<String>,
     /// The opening record for the next segment.
-    state: Opening,
+    state: OpeningRecord,
     current: Option<Segment>,
     /// The thread that is zeroing a file for the next segment.
     spare: Option<JoinHandle<Result<String, Fault>>>,
@@ -344,7 +341,7 @@ impl Writer {
         if self.state.purged != purged_before { self.release_purged() } else { Ok(()) }
     }
 
-    /// Seals and writes the buffer, which holds these records. Returns the batch's tag.
+    /// Encrypts and writes the buffer, which holds these records. Returns the batch's tag.
     fn put(&mut self, records: &[Record]) -> Result<[u8; 16], Fault> {
         self.make_room()?;
         for record in records {
@@ -379,12 +376,12 @@ impl Writer {
         }
     }
 
-    /// Starts a new segment if the buffer does not fit in the current one. Must run before the
-    /// records update the state, because the opening describes the state before them.
+    /// Starts a new segment if the buffer does not fit in the current one. Call this before the
+    /// records update the state, because the opening record must not include their effects.
     fn make_room(&mut self) -> Result<(), Fault> {
         let length = as_u64(self.buffer.len().next_multiple_of(BATCH_ALIGN));
         let current = self.current.as_ref().expect("there is a segment after start");
-        // Reserve one block, so that the last batch of a full segment can still get a seal.
+        // Reserve one block, so that a seal record still fits after the segment's last batch.
         let is_full = current.offset + length + as_u64(BATCH_ALIGN) > self.options.segment_bytes;
         let is_renewed = self.renewal.0.swap(false, Ordering::Acquire);
         if is_full || is_renewed {
@@ -393,7 +390,7 @@ impl Writer {
                 self.forget_old_keys()?;
                 let newest = self.segments.back().map_or(0, |(number, _)| *number);
                 let resealed = self.mark.reseal(&self.key, newest, (self.entropy)());
-                resealed.map_err(|source| fault("marking", self.mark.name(), source))?;
+                resealed.map_err(|source| fault("updating", self.mark.name(), source))?;
             }
             self.next_segment()?;
             self.buffer = batch;
@@ -434,7 +431,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a new segment. Its header and opening are flushed before it is renamed into place.
+    /// Starts a new segment, flushing its header and opening record before renaming it into place.
     fn next_segment(&mut self) -> Result<(), Fault> {
         if let Some(current) = self.current.take() {
             self.state.previous = self.segments.back().map_or(0, |(number, _)| *number);
@@ -456,10 +453,10 @@ impl Writer {
         file.write_at(0, &bytes).map_err(|source| fault("writing", &draft, source))?;
         file.flush().map_err(|source| fault("flushing", &draft, source))?;
         let renamed = self.folder.rename(&draft, &name).and_then(|()| self.folder.flush());
-        renamed.map_err(|source| fault("naming", &name, source))?;
-        // Nothing in the segment is acknowledged until the mark is updated.
+        renamed.map_err(|source| fault("renaming to", &name, source))?;
+        // Update the mark file before anything in the new segment is acknowledged.
         let marked = self.mark.set(&self.key, number, (self.entropy)());
-        marked.map_err(|source| fault("marking", self.mark.name(), source))?;
+        marked.map_err(|source| fault("updating", self.mark.name(), source))?;
         let offset = as_u64(SEGMENT_HEAD + self.buffer.len());
         self.index.segment(number, salt, generation, self.options.segment_bytes);
         self.segments.push_back((number, 0));
@@ -481,7 +478,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes spare files that may hold data under an older disk key: reuse would preserve it.
+    /// Removes spare files, since reusing one could preserve data encrypted under an old disk key.
     fn forget_old_keys(&mut self) -> Result<(), Fault> {
         if self.key.disk_key.newest() == 0 {
             return Ok(());
@@ -492,10 +489,11 @@ impl Writer {
         self.folder.flush().map_err(|source| fault("flushing", "log", source))
     }
 
-    /// Returns a file for the next segment: a free one, the spare, or a new one.
+    /// Returns a file for the next segment: a recycled segment, a pre-zeroed file, or a new file.
     fn draft(&mut self, number: u64) -> Result<String, Fault> {
         if let Some(free) = self.free.pop_front() {
-            // Extend the file: it may be partly zeroed, or date from a smaller segment size.
+            // Extend the file to full size, since it may be incomplete or use a smaller segment
+            // size.
             let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
             let file = self.folder.open(&free).map_err(|source| fault("opening", &free, source))?;
             let written = file.write_at(end, &[0; BATCH_ALIGN]);
@@ -540,8 +538,9 @@ impl Writer {
                 break;
             }
             let name = segment_name(number);
-            // Do not reuse a segment that has an older disk key. Nor reuse one from an earlier
-            // start, whose unused space was freed and would have to be reallocated on each flush.
+            // Do not reuse a segment that uses an older disk key or dates from an earlier run. In
+            // the second case, its unused space was freed and would have to be allocated again on
+            // each flush.
             let usable = (self.key.disk_key.newest(), self.options.segment_bytes);
             let is_usable = self.index.kind(number) == Some(usable);
             self.index.release(number);
@@ -562,8 +561,8 @@ impl Writer {
 }
 
 /// Creates a zero-filled file. Every block is written, so that later flushes never change metadata.
-/// Its name differs from that of a released segment with the same number.
-/// In the background, `pace` is set and each chunk is flushed, so log flushes do not wait long.
+/// The `.new` suffix avoids a name conflict with a recycled segment of the same number. In the
+/// background, `pace` is set and each chunk is flushed separately to avoid delaying the log.
 fn zeroed(
     folder: &dyn Folder,
     number: u64,
@@ -571,7 +570,7 @@ fn zeroed(
     mut pace: Option<Pace>,
 ) -> Result<String, Fault> {
     let name = format!("{SPARE}{number:016x}.new");
-    let file = folder.create(&name).map_err(|source| fault("making", &name, source))?;
+    let file = folder.create(&name).map_err(|source| fault("creating", &name, source))?;
     let zeros = vec![0; ZERO_CHUNK];
     let mut offset = 0;
     while offset < bytes {

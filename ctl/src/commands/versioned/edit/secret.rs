@@ -25,13 +25,15 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
     let before = Client::connect(host).await?.read_secret(reference).await?;
     let name = before.name.as_str();
-    // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
+    // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
+    // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
     let draft = Draft::create(&memory, name, before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
     drop(draft);
-    // Editors add a trailing newline, which would change a password.
+    // Editors add a trailing newline, which would change a password. Remove it unless the original
+    // value had one.
     if !before.value.expose().ends_with(b"\n") {
         value.trim_newline();
     }
@@ -45,7 +47,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
 
 /// Keeps the editor's swap files and history off the disk where possible. By default, Vim writes
 /// deleted lines to `~/.viminfo`.
-pub(super) fn keep_traces_in(folder: &Path, editor: &str, command: &mut Command) {
+pub(super) fn confine_editor_files(folder: &Path, editor: &str, command: &mut Command) {
     command.env("TMPDIR", folder).env("XDG_STATE_HOME", folder);
     if is_vim(editor) {
         command.args([

@@ -1,4 +1,4 @@
-//! A dead worker, whose task still has the old password.
+//! Tests the warnings for an unresponsive worker whose task still holds an old secret version.
 
 use coffer_tests::{cluster, wait_until};
 

@@ -26,19 +26,19 @@ fn disk_problems_are_reported_by_all_managers() {
 
     // Take a baseline scrape.
     all[2].alerts();
-    disk.set(|trouble| trouble.flush_ms = 150);
+    disk.set(|faults| faults.flush_ms = 150);
     for number in 0..5 {
         nodes[0].secret(&format!("slow-{number}"), b"value");
     }
     wait_until("a slow disk raises an alert", || {
         all[2].alerts().contains(&"CofferDiskSlow".to_owned())
     });
-    disk.set(|trouble| trouble.flush_ms = 0);
+    disk.set(|faults| faults.flush_ms = 0);
 
-    disk.set(|trouble| trouble.hangs = true);
+    disk.set(|faults| faults.hangs = true);
     nodes[0].secret("hangs", b"value");
     wait_for_warning("the disk of manager {name} is not responding", &watched);
-    disk.set(|trouble| trouble.hangs = false);
+    disk.set(|faults| faults.hangs = false);
     wait_until_cleared("the disk of manager {name} is not responding", &watched);
 
     let ballast = nodes[1].state_dir().join("ballast");

@@ -1,5 +1,5 @@
-//! Runs `coffer doctor` on misconfigured machines. Each is set up for one command in separate
-//! namespaces, where no daemon is visible.
+//! Runs `coffer doctor` on misconfigured machines. Each misconfiguration is set up for a single
+//! command, in separate namespaces where no daemon is visible.
 
 use std::fs;
 use std::net::TcpListener;
@@ -66,13 +66,13 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
 /// Asserts that the doctor reported this finding. Returns whether it is graded as bad.
 #[track_caller]
 fn assert_finding(run: &Run, text: &str) -> bool {
-    let said: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
+    let output: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
     let of = |row: &Finding, found: &Value| {
         let is_text = found["Found"].as_str().is_some_and(|found| found.contains(text));
         let is_grade = found["Grade"] == if row.is_bad { "bad" } else { "poor" };
         is_text && is_grade && found["What"] == row.what && found["Cure"] != ""
     };
-    let found = said["Findings"].as_array().expect("a list");
+    let found = output["Findings"].as_array().expect("a list");
     let mut rows = FINDINGS.iter().filter(|row| row.text == text);
     let row = rows.find(|row| found.iter().any(|found| of(row, found)));
     let is_bad = row.unwrap_or_else(|| panic!("{text}: {run:?}")).is_bad;
@@ -121,15 +121,15 @@ fn doctor_finds_machine_problems() {
     let Some(disk) = BadDisk::under(&node) else { return };
     finds(&coffer, &node, "flushes are not guaranteed to reach a disk", run);
     for (flush_ms, is_bad) in [(40, false), (700, true)] {
-        disk.set(|trouble| trouble.flush_ms = flush_ms);
+        disk.set(|faults| faults.flush_ms = flush_ms);
         assert_eq!(finds(&coffer, &node, "median latency", run), is_bad);
     }
     // Skip the PID namespace here. A process that is blocked on this disk would keep it alive.
-    disk.set(|trouble| trouble.hangs = true);
+    disk.set(|faults| faults.hangs = true);
     let state_dir = node.state_dir();
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
     assert_finding(&node.coffer(&args), "the disk is not responding");
-    disk.set(|trouble| trouble.hangs = false);
+    disk.set(|faults| faults.hangs = false);
     let left: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
 }

@@ -1,5 +1,5 @@
-//! Forces a new cluster while most managers are still alive. None of those left behind may be
-//! advised to force another one.
+//! Tests forcing a new cluster while most managers are still running. The managers that are left
+//! behind must not be advised to force another one.
 
 use coffer_tests::Run;
 use coffer_tests::cluster::{id, join, leader, nodes, token};
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::{form, wait_for_warning, wait_until_cleared};
 
 #[test]
-fn managers_left_behind_report_it_and_refuse_to_force() {
+fn managers_left_behind_warn_and_refuse_forced_recovery() {
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let leads = leader(&nodes.each_ref());

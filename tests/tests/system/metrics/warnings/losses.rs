@@ -53,8 +53,8 @@ fn lost_managers_are_reported_by_all_survivors() {
 
     left[0].kill();
     wait_for_warning("changes fail", &[left[1]]);
-    let said = left[1].node.coffer(&["status"]).stdout;
-    assert!(said.contains(" are unreachable: changes fail"), "{said}");
+    let output = left[1].node.coffer(&["status"]).stdout;
+    assert!(output.contains(" are unreachable: changes fail"), "{output}");
     // A read on this manager eventually fails for the same reason.
     let read = left[1].node.coffer(&["secret", "ls"]);
     assert!(read.code == Some(1) && read.stderr.contains("leader"), "{read:?}");

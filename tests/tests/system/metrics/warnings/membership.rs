@@ -39,7 +39,7 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
     }
 }
 
-/// A single peer's report is not enough to erase anything.
+/// A manager must not erase its state when only one peer reports that it was removed.
 #[test]
 fn removal_reported_by_one_peer_warns_but_keeps_files() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -12,15 +12,15 @@ use prost::Message;
 
 use super::{WatchedNode, join_all, wait_for_warning, wait_until_cleared};
 
-/// At this rate, catching up takes over a minute, and the lag stays above the warning threshold for
-/// most of it.
+/// The bandwidth of the slow link. At this rate, catching up takes over a minute, and the lag stays
+/// above the warning threshold for most of that time.
 const KIB_PER_SEC: u64 = 250;
 const VALUE_BYTES: usize = 8 << 10;
 const VALUES: usize = 3_000;
 
 #[test]
 fn lagging_manager_is_reported_by_all_managers() {
-    // The proxies tell the managers apart by their descriptors.
+    // The proxies identify each manager by inspecting its file descriptors.
     if !crate::can_inspect_daemons() {
         return;
     }

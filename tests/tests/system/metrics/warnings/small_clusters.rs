@@ -36,7 +36,8 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
     wait_for_warning("two managers are no safer than one", &watched);
     faketime::step(&nodes[1], 20);
     wait_for_warning("the clocks of managers", &watched);
-    // Managers check their certificate's age only once an hour.
+    // Managers check their certificate's age only once an hour, so they do not renew it before the
+    // warning appears.
     nodes.iter().for_each(|node| faketime::step(node, 80 * DAY));
     wait_until_cleared("the clocks of managers", &watched);
     wait_for_warning("the certificate of manager {name} expires in {}", &watched);
@@ -87,7 +88,7 @@ fn single_manager_warns_about_backups_and_root_expiry() {
     wait_until_cleared("the next backup is {} minutes late", &[&one]);
     wait_until_cleared("the last backup failed on {host}", &[&one]);
 
-    // A root CA that expires within a year would be rejected.
+    // Use 400 days, because a root CA that expires within a year would be rejected.
     install_root_expiring_in(&node, 400);
     faketime::step(&node, 100 * DAY);
     wait_for_warning("the root certificate expires in {}", &[&one]);

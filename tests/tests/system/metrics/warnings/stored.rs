@@ -29,8 +29,8 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
     nodes[0].secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
     nodes[0].secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
     wait_for_warning(TEXT, &watched);
-    let said = nodes[1].coffer(&["status"]).stdout;
-    assert!(said.contains("secret web-tls on ") && !said.contains("api-tls"), "{said}");
+    let output = nodes[1].coffer(&["status"]).stdout;
+    assert!(output.contains("secret web-tls on ") && !output.contains("api-tls"), "{output}");
     let rotate = ["secret", "rotate", "web-tls", "-"];
     nodes[1].coffer_reading(&rotate, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
     wait_until_cleared(TEXT, &watched);

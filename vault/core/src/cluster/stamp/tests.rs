@@ -62,7 +62,7 @@ fn clock_off_by_exactly_the_limit_is_followed() {
 }
 
 #[test]
-fn swing_from_behind_to_ahead_takes_several_steps() {
+fn large_clock_correction_is_applied_in_several_steps() {
     let stamps: Vec<_> =
         run(&[(0, 0), (10, 5), (11, 16), (12, 17)]).into_iter().map(|(at, ..)| at).collect();
     assert_eq!(stamps, [0, 5, 11, 17]);
@@ -122,7 +122,7 @@ fn stamps_slow_down_after_a_backward_jump() {
 
 #[test]
 fn startup_trusts_the_clock_but_reports_large_offsets() {
-    let year = CLOCK_AWAY_NS / SEC;
+    let year = STARTUP_CLOCK_GAP_NS_MAX / SEC;
     for (wall, expected, clock) in [
         (NOON, NOON, ClockStatus::Fine),
         (NOON + 86_400, NOON + 86_400, ClockStatus::Fine),
@@ -146,7 +146,7 @@ fn startup_trusts_the_clock_but_reports_large_offsets() {
 }
 
 #[test]
-fn majority_of_managers_accepts_a_jump_immediately() {
+fn clock_jump_is_accepted_immediately_if_majority_agrees() {
     let hour = NOON + 3600;
     for (managers, others, is_followed) in [
         (3, &[hour + 1, NOON][..], true),
@@ -209,8 +209,8 @@ proptest! {
         }
     }
 
-    /// If no other clock agrees, or the jumps never persist, the total gain stays within the limit.
-    /// Small steps must not accumulate.
+    /// If no other clock agrees with a jump, or no jump persists, timestamps never run more than
+    /// `STAMP_AHEAD_NS` ahead of elapsed time. Many small jumps must not add up to more.
     #[test]
     fn total_drift_is_bounded_without_agreement(
         steps in prop::collection::vec((1..SEC, 0..1_000_u64), 1..200),

@@ -30,7 +30,7 @@ fn sorted(managers: &[ListedManager]) -> Vec<u64> {
 }
 
 #[test]
-fn managers_own_entry_takes_precedence() {
+fn manager_is_trusted_about_its_own_keys() {
     let newer = ListedManager { keys: vec![KeyPin([20; 32])], ..listed(2) };
     let of_itself = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
     let known = BTreeSet::from([id(1), id(2), id(3)]);
@@ -58,7 +58,8 @@ fn single_manager_cannot_replace_the_trusted_list() {
             &[(2, &[2, 3]), (3, &[2, 3]), (9, &[9, 7, 8])],
             [&[2, 3], &[2, 3]],
         ),
-        // Nothing contradicts it for now, but the others remain electors and will be asked again.
+        // No one contradicts the removed manager for now, but the others remain electors and will
+        // be queried again.
         (
             "only the removed manager responds",
             &[2, 3, 9],
@@ -101,7 +102,7 @@ fn removed_manager_cannot_supply_keys_for_others() {
         confirmed.contains(&listed(2)),
         "2 keeps its key even though it did not respond: {confirmed:?}"
     );
-    // A worker that heard only the lie keeps querying the managers it knew before.
+    // A worker that received only the false list keeps querying the managers that it knew before.
     let known = all(&[2, 3, 9]);
     let misled = TrustedManagers { managers: known.clone(), electors: known.clone() }.after(&[lie]);
     assert_eq!(misled.known()[..].iter().filter(|one| known.contains(one)).count(), 3);

@@ -102,7 +102,7 @@ fn a_demotion_finishes_only_after_leaving_the_membership() {
 }
 
 #[test]
-fn a_demotion_waits_while_the_rest_lack_a_majority() {
+fn demotion_waits_until_remaining_voters_have_a_majority() {
     let mut view = view(3);
     view.records[1].seat.demotion = Some(Demotion::Requested);
     stop(&mut view.members[2]);
@@ -142,7 +142,7 @@ fn new_key_is_confirmed_after_all_voters_flush() {
 }
 
 #[test]
-fn a_removal_is_seen_once_its_entry_is_flushed() {
+fn removal_is_acknowledged_once_the_member_flushes_it() {
     let mut view = view(2);
     view.records[1].seat.unseen_removal = Some(LAST);
     assert_eq!(view.steps(), [change(&view, 1, SeatChange::SeeRemoval(LAST))]);

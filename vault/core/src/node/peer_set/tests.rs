@@ -38,7 +38,7 @@ fn the_join_response_applies_until_the_log_catches_up() {
 }
 
 #[test]
-fn an_offer_adds_members_until_the_log_catches_up() {
+fn peers_member_list_applies_until_the_log_catches_up() {
     let mut peers = PeerSet::default();
     peers.set_joined(list(5, &[1, 2]));
     peers.offer(2, list(8, &[2, 3, 4]));
@@ -48,7 +48,7 @@ fn an_offer_adds_members_until_the_log_catches_up() {
 }
 
 #[test]
-fn offer_is_dropped_when_its_author_is_removed() {
+fn member_list_from_a_removed_peer_is_discarded() {
     let mut poisoned = PeerSet::default();
     poisoned.set_joined(list(5, &[1, 2, 3]));
     poisoned.offer(3, list(u64::MAX, &[3, 8, 9]));
@@ -77,7 +77,7 @@ fn a_reply_from_an_unknown_key_proves_nothing() {
 
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_is_shunned_whatever_it_reports() {
+fn removed_manager_is_rejected_regardless_of_its_reports() {
     let mut peers = PeerSet::default();
     peers.set_logged(list(5, &[1, 2, 3, 4]), Vec::new());
     peers.report_removals(2, [4].into());
@@ -89,7 +89,7 @@ fn a_removed_manager_is_shunned_whatever_it_reports() {
 
 // Cases 13, 47.
 #[test]
-fn two_removed_managers_do_not_outvote_an_informed_one() {
+fn two_removed_managers_cannot_outvote_an_honest_one() {
     let mut peers = PeerSet::default();
     peers.set_logged(list(5, &[1, 2, 3, 4, 5]), Vec::new());
     peers.report_removals(2, [4, 5].into());
@@ -100,7 +100,7 @@ fn two_removed_managers_do_not_outvote_an_informed_one() {
 }
 
 #[test]
-fn reports_expire_with_their_authors_membership() {
+fn removal_reports_from_former_members_are_ignored() {
     let mut peers = PeerSet::default();
     peers.set_logged(list(5, &[1, 2, 3]), Vec::new());
     peers.report_removals(3, [2].into());

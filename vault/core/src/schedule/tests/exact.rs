@@ -120,7 +120,8 @@ fn early_completion_fails_an_update_with_restart_always() {
     }
 }
 
-/// The task was planned before the update began.
+/// A task that is created by the same command that starts an update was planned earlier, so it is
+/// not part of the update.
 #[test]
 fn task_created_as_an_update_begins_is_not_monitored() {
     for (state, progress) in

@@ -113,7 +113,7 @@ fn repeatedly_rejecting_node_is_temporarily_avoided() {
 }
 
 #[test]
-fn unresponsive_engine_keeps_containers_but_gets_no_more() {
+fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     let since = Some(Timestamp::from_nanos(SECOND));
     let mut bench = Bench::with_engines(2, ServiceSpec { replicas: 2, ..image() });
     bench.converge(0);

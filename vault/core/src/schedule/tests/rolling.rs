@@ -158,7 +158,7 @@ fn max_replicas_per_node_is_enforced() {
 }
 
 #[test]
-fn lost_nodes_tasks_are_replaced_and_later_stopped() {
+fn tasks_on_lost_nodes_are_replaced_and_later_stopped() {
     let mut bench = Bench::with(3, replicated(3));
     bench.converge(0);
     bench.set_node_status(SECOND, 1, NodeStatus::Down);
@@ -295,7 +295,7 @@ fn failed_task_triggers_the_update_failure_action() {
 }
 
 #[test]
-fn update_stays_monitored_without_tasks_and_while_scaling() {
+fn update_monitoring_continues_after_task_failure_and_scaling() {
     let mut bench = Bench::with(1, replicated(1));
     bench.settle(0);
     let first = bench.live()[0];

@@ -1,4 +1,5 @@
-//! Tests that neither a worker that claims a rack nor a large service gets more than its share.
+//! Tests of scheduling fairness. A worker must not attract extra tasks by reporting its own rack
+//! label, and a large service must not starve the others.
 
 use super::rolling::placed;
 use super::*;
@@ -38,7 +39,7 @@ fn web(n: u8) -> ServiceId {
 }
 
 #[test]
-fn self_reported_rack_gains_a_worker_no_extra_secrets() {
+fn worker_cannot_attract_secrets_with_self_reported_labels() {
     let spread = placed(&[], &["spread=engine.labels.rack"]);
     let service = reading(ServiceSpec { placement: spread, ..spec("web") });
     let won = |rack: &str| {
@@ -103,7 +104,7 @@ fn canary_does_not_slow_down_assignments_of_large_service() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test compares two durations")]
-fn canary_decision_cost_is_additive_in_canaries_and_grants() {
+fn canary_decisions_do_not_take_quadratic_time() {
     use crate::secret::Class;
     use crate::state::command::{NewObject, NewVersion};
     use crate::state::tests::{new_secret, new_version};

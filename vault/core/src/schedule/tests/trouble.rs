@@ -70,7 +70,7 @@ fn crash_loop_clears_after_stable_minute_or_update() {
 }
 
 #[test]
-fn unschedulable_task_is_reported_sooner_than_starting_task() {
+fn unschedulable_tasks_are_reported_sooner_than_slow_starts() {
     let nowhere = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
     for (service, expected) in [
         (nowhere, [FINE, SHORT, SHORT]),

@@ -1,4 +1,4 @@
-//! The actions that a command can carry, by domain.
+//! The actions that a command can carry, grouped by the part of the state that they change.
 
 use super::{
     CreateCluster, DestroyVersion, Issued, ManagerDescription, NewObject, NewVersion, NodeUpdate,
@@ -26,7 +26,7 @@ pub enum Action {
     Node(NodeAction),
     Keys(KeysAction),
     Cluster(ClusterAction),
-    /// Publishes a manager's audit heads, or sets the key that signs them.
+    /// Publishes the head of a manager's audit hash chain, or sets the key that signs these heads.
     Audit(audit::AuditChange),
     /// A change to identities or their permissions.
     Access(access::PolicyChange),
@@ -45,7 +45,7 @@ pub enum SecretAction {
     /// Atomically aborts each object's canary or, if there is none, makes its `previous` version
     /// current.
     Rollback(Class, Vec<ObjectId>),
-    /// The leader's verdict on a canary.
+    /// Ends a canary with the result that the leader decided on.
     EndCanary(Box<Decision>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
@@ -66,7 +66,7 @@ pub enum ServiceAction {
     ChangeTasks(Vec<TaskChange>),
     /// Records a node's reports on its tasks.
     ReportTasks(NodeId, Vec<TaskReport>),
-    /// Replaces a node's report of its containers and units.
+    /// Replaces a node's report of the containers and systemd units that use its volumes.
     ReportVolumes(NodeId, Box<VolumeReport>),
 }
 
@@ -77,22 +77,25 @@ pub enum NodeAction {
     Admit(Box<Node>),
     /// Records a renewed certificate and the key that the node authenticated with.
     Renew(NodeId, Issued, Option<KeyPin>),
-    /// Records the description that a manager sends when it starts to participate.
+    /// Records the description that a manager sends when it joins the cluster or restarts.
     DescribeManager(NodeId, ManagerDescription),
     /// Records the description that a worker sends when it connects, and marks it as reachable.
     Describe(NodeId, Box<WorkerDescription>),
-    /// Retires a node's older keys after it has authenticated with this one, its newest.
+    /// Retires a node's older keys once the node has authenticated with the given key, which must
+    /// be its newest.
     EndFormerKeys(NodeId, KeyPin),
-    /// Allows a node to return until this Unix time, however long ago its certificate expired.
+    /// Allows a node to reconnect until the given Unix time, no matter how long ago its certificate
+    /// expired.
     Reenroll(NodeId, u64),
-    /// Asks a node to rotate its key and certificate, now or when it returns.
+    /// Asks a node to rotate its key and certificate, either now or when it next connects.
     RequestRenewal(NodeId),
-    /// Changes the seat of the manager with this Raft ID.
+    /// Changes the Raft membership state (the `Seat`) of the manager with this Raft ID.
     ChangeSeat(NodeId, u64, SeatChange),
     Update(NodeUpdate),
     /// Records an operator's confirmation of a node's self-reported attributes.
     Confirm(NodeId, ConfirmedAttributes),
-    /// Removes a node. Removing a reachable node must be forced.
+    /// Removes a node. The flag forces the removal, which is required if the node is still
+    /// reachable.
     Remove(NodeId, bool),
     /// Records which nodes the leader can and cannot reach.
     Report(Vec<(NodeId, NodeStatus)>),
@@ -115,7 +118,8 @@ pub enum KeysAction {
     SetAutolock(Option<Sealed>),
     /// Sets a pending unlock key. Rejected if there is no active or pending key.
     RotateUnlockKey(Sealed),
-    /// Activates the pending unlock key. Rejected if that key has a different version.
+    /// Activates the pending unlock key. Rejected if the given version is not the pending key's
+    /// version.
     ActivateUnlockKey(VersionedUnlockKey),
 }
 
@@ -127,8 +131,8 @@ pub enum ClusterAction {
     /// Raises the feature level once every member supports it, which allows newer commands to be
     /// proposed.
     RaiseLevel(RaiseLevel),
-    /// Makes this the only manager after the others are permanently lost, and invalidates their
-    /// credentials.
+    /// Makes the given node the only manager after the other managers are permanently lost, and
+    /// invalidates their credentials.
     ForceNewCluster(NodeId),
     /// Rotates a default join token.
     RotateToken(Role, Sealed),
@@ -142,7 +146,8 @@ pub enum ClusterAction {
     Backup(backups::BackupChange),
     /// Advances a root CA rotation.
     Root(root::RotationStep),
-    /// Sets the first API root, or replaces the current one if the flag is set.
+    /// Sets the remote API's root CA if there is none yet, or replaces the current one if the flag
+    /// is set.
     SetApiRoot(ApiRoot, bool),
 }
 
@@ -203,13 +208,13 @@ impl ServiceAction {
     fn objects(&self) -> Vec<ObjectId> {
         match self {
             Self::Rollback(id, _) | Self::Remove(id) => vec![id.object()],
-            // Tasks can read their grants in ways that leave no record of their own: through a
-            // template, or as files in memory.
+            // Include the granted objects, because a task can read them in ways that leave no audit
+            // record: through a template, or as files in memory.
             Self::Create(id, spec) | Self::Update(UpdateService { id, spec, .. }) => {
                 let granted = spec.task.grants.iter().map(|grant| grant.object);
                 [id.object()].into_iter().chain(granted).collect()
             }
-            // Only a kill has a caller.
+            // List only killed tasks. A kill is the only task change that a user can request.
             Self::ChangeTasks(changes) => changes.iter().filter_map(TaskChange::killed).collect(),
             Self::ReportTasks(..) | Self::ReportVolumes(..) => Vec::new(),
         }

@@ -6,9 +6,9 @@ use crate::node::seat::SeatChange;
 use crate::state::command::{KeysAction, NodeAction};
 
 impl Action {
-    /// Returns whether only the leader may propose this action. A new data key must be sent ahead
-    /// of its entry by the manager that generated it, and the steps of a role change rely on the
-    /// leader's heartbeats.
+    /// Returns whether only the leader may propose this action. That applies to activating a new
+    /// data key, which the manager that generated it must send to the others before the log entry.
+    /// It also applies to the steps of a role change, which rely on the leader's heartbeats.
     pub fn is_leader_only(&self) -> bool {
         let Self::Node(NodeAction::ChangeSeat(_, _, change)) = self else {
             return matches!(self, Self::Keys(KeysAction::UseEpoch(_)));
@@ -19,9 +19,9 @@ impl Action {
         )
     }
 
-    /// Returns whether the leader accepts this action from a follower. A member may only replace
-    /// its own peer key. Otherwise a manager could keep access after its removal by using another
-    /// manager's seat.
+    /// Returns whether the leader accepts this action from a follower. A Raft member may only
+    /// replace its own peer key. Otherwise a manager could keep access after its removal by
+    /// registering a key for another manager.
     pub fn may_come_from(&self, follower: NodeId, is_member: impl Fn(u64) -> bool) -> bool {
         if self.is_leader_only() {
             return false;

@@ -32,13 +32,14 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
-/// The effect of a rollback on one object.
+/// The effect of a rollback on one secret or config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RolledBack {
     pub id: ObjectId,
     pub from: u32,
     pub to: u32,
-    /// Set if only a canary had `from`, and `to` was current all along.
+    /// Set if the rollback aborted a canary. In that case only the canary tasks had version `from`,
+    /// and `to` was the current version all along.
     pub was_canary: bool,
 }
 
@@ -69,14 +70,14 @@ pub enum Refusal {
     GrantedSecretsMissing { names: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "config not found" } else { "configs not found" }, .names.join(", "))]
     GrantedConfigsMissing { names: Vec<String> },
-    #[error("renaming services is not supported: '{name}' stays '{name}'")]
+    #[error("renaming services is not supported: the name must remain '{name}'")]
     NoRename { name: String },
     #[error("service {name} does not have a previous spec")]
     NoPreviousSpec { name: String },
     #[error("update out of sequence")]
     OutOfSequence,
-    /// The value was sealed before the data key was rotated. The manager seals it again, so callers
-    /// do not see this.
+    /// The value was sealed before the data key was rotated. The manager seals it again and
+    /// retries, so callers do not see this error.
     #[error("the data key was rotated during the request")]
     OldKey,
     /// A concurrent rotation took the version number that the value was sealed for. Retried like
@@ -90,7 +91,7 @@ pub enum Refusal {
     #[error("version {number} of {kind} '{name}' is {why}")]
     VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, why: String },
     #[error(
-        "version {number} of {kind} '{name}' is held by {}. Wait until they have switched, or destroy it with --force (they keep their copy)",
+        "version {number} of {kind} '{name}' is held by {}. Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         format_holders(.holders, *.others)
     )]
     VersionHeld {
@@ -103,7 +104,7 @@ pub enum Refusal {
     },
     #[error("{kind} '{name}' already has the maximum number of version labels")]
     LabelsTooMany { kind: ObjectKind, name: SecretName },
-    #[error("{kind} '{name}' is named twice in one request")]
+    #[error("{kind} '{name}' appears more than once in the request")]
     NamedTwice { kind: ObjectKind, name: SecretName },
     #[error("attempting to demote the last manager of the swarm")]
     LastManager,
@@ -139,7 +140,8 @@ pub enum Refusal {
     KeyEnded { id: NodeId },
     #[error("the key in the certificate request belongs to another node")]
     KeyTaken,
-    /// A caller that presents such a token gets the same response as for an unknown token.
+    /// The join token has expired, is used up or was revoked. A caller that presents it gets the
+    /// same response as for an unknown token.
     #[error("join token {id} is {standing}")]
     TokenWorthless { id: TokenId, standing: JoinTokenStatus },
     #[error("the swarm already has the maximum of {max} join tokens: revoke some first")]
@@ -179,9 +181,9 @@ fn format_holders(holders: &[HolderName], others: u64) -> String {
 }
 
 impl Refusal {
-    /// Returns whether the request should be sealed and proposed again, meaning that this outcome
-    /// is not final.
-    pub fn is_sealed_too_late(&self) -> bool {
+    /// Returns whether this rejection is temporary, so that the manager should seal the values
+    /// again and propose the request again.
+    pub fn needs_reseal(&self) -> bool {
         matches!(self, Self::OldKey | Self::NumberTaken)
     }
 

@@ -43,11 +43,11 @@ fn rejection_messages_match_swarm() {
         (Refusal::OutOfSequence, "update out of sequence"),
         (
             held(&[("web", 1)], 0),
-            "version 2 of secret 'N' is held by 1 task: web (1). Wait until they have switched, or destroy it with --force (they keep their copy)",
+            "version 2 of secret 'N' is held by 1 task: web (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ),
         (
             held(&[("a", 1), ("b", 2)], 7),
-            "version 2 of secret 'N' is held by 3 tasks of a (1), b (2), and by 7 more services. Wait until they have switched, or destroy it with --force (they keep their copy)",
+            "version 2 of secret 'N' is held by 3 tasks of a (1), b (2), and by 7 more services. Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ),
     ] {
         assert_eq!(refusal.to_string(), text);
@@ -82,7 +82,7 @@ fn new_version(n: u8) -> NewVersion {
 }
 
 #[test]
-fn actions_list_their_objects_for_the_audit() {
+fn actions_list_their_objects_for_the_audit_log() {
     let node = NodeId::from(id(1));
     let destroyed = DestroyVersion { id: id(1), number: 1, is_forced: false };
     let updated = UpdateObject { id: id(1), expected: None, labels: None, limit: None };

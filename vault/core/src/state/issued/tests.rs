@@ -210,7 +210,7 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
 }
 
 #[test]
-fn restoring_alone_revokes_the_other_nodes_certificates() {
+fn single_node_restore_revokes_other_nodes_certificates() {
     let (state, mut root) = three();
     let own = state.node(node_id(2)).unwrap();
     let certificate = root.leaf(node_id(2), leaf::Role::Manager);

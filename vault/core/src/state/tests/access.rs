@@ -1,5 +1,5 @@
-//! Tests for authorization at apply time. They cover vulnerabilities found in other vaults, and
-//! rights that are more powerful than they look.
+//! Tests for the authorization of commands as they are applied. They cover vulnerabilities found in
+//! other vaults, and rights that are more powerful than they look.
 
 mod files;
 mod logins;
@@ -323,7 +323,7 @@ fn denial_names_missing_right_but_no_hidden_objects() {
 }
 
 #[test]
-fn granted_rights_cannot_outlast_the_granters() {
+fn grant_cannot_outlast_the_granters_own_rights() {
     let mut world = World::of(&["temp", "bob developer *", "eve"]);
     let (hour, more) = (world.later(3_600), world.later(3_601));
     world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
@@ -427,7 +427,7 @@ fn binding_limit_ignores_expired_bindings() {
 }
 
 #[test]
-fn changing_a_template_requires_use_of_reachable_secrets() {
+fn changing_a_template_requires_rights_to_reachable_secrets() {
     let mut world = shop();
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };

@@ -10,7 +10,8 @@ fn moment(ns: u64) -> Timestamp {
     Timestamp::from_nanos(ns)
 }
 
-/// Returns a state in which each service's first task tries version 2, starting at nanosecond 100.
+/// Returns a state in which each service's first task is a canary for version 2. The canary starts
+/// at nanosecond 100.
 pub(super) fn trying() -> State {
     let mut state = with_tasks();
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 2) };
@@ -49,7 +50,7 @@ fn rollback(state: &mut State) -> Outcome {
     )
 }
 
-/// Applies the decision that is due, and returns the result.
+/// Ends the canary as the leader would, and returns the result.
 pub(super) fn end(state: &mut State) -> CanaryResult {
     let decision = decide(state, moment(102), &mut CanaryTimers::default()).remove(0);
     state.run(
@@ -108,7 +109,8 @@ fn failed_canary_rolls_back_and_keeps_held_version() {
     assert_eq!(state.delivery_troubles(moment(110)).failed_canaries, []);
 }
 
-/// Version 2 is current, version 1 is previous, and a canary tries version 3.
+/// Returns a state in which version 2 is current, version 1 is previous, and a canary is testing
+/// version 3.
 fn trying_a_third() -> State {
     let mut state = with_tasks();
     state.run(5, at(90, rotate(vec![new_version(5, 2)])));

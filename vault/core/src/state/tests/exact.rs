@@ -259,8 +259,8 @@ fn restored_state_equals_the_original() {
     assert_eq!(format!("{restored:?}"), format!("{state:?}"));
 }
 
-/// Otherwise a value would be overwritten, and a service would be granted a secret that it never
-/// asked for.
+/// Accepting a duplicate ID would overwrite a value, and a service would be granted a secret that
+/// it never asked for.
 #[test]
 fn duplicate_id_is_rejected() {
     let mut state = with_task();

@@ -236,7 +236,7 @@ fn report_that_changes_nothing_is_filtered_out() {
     );
 }
 
-/// Returns the possible holders of version 2, taken from the error when destroying it.
+/// Returns the possible holders of version 2, as listed in the error from trying to destroy it.
 fn holders_of_2(state: &State) -> Vec<(String, u64)> {
     match state.clone().run(90, at(90, destroy(2))) {
         Outcome::Refused(Refusal::VersionHeld { holders, number: 2, .. }) => {
@@ -317,7 +317,7 @@ fn label_moves_are_dropped_with_their_version() {
 }
 
 #[test]
-fn silent_node_retains_at_most_the_maximum_versions() {
+fn versions_kept_for_an_unresponsive_node_are_capped() {
     let mut state = with_tasks();
     for number in 2..=150 {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));
@@ -343,7 +343,8 @@ fn only_followed_labels_protect_a_version() {
             TaskChange::Create(NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] });
         state.run(5, at(30, Action::Service(ServiceAction::ChangeTasks(vec![create]))));
     }
-    // Version 3 becomes current without the label, which then moves to version 4.
+    // Version 3 becomes current but never gets the label `blue`, which moves from version 2 to
+    // version 4.
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
     state.run(7, at(30, rotate(vec![label(4)])));
     state.run(8, at(30, rotate(vec![new_version(5, 5)])));

@@ -350,7 +350,7 @@ fn token_sealed_under_an_old_key_is_rejected() {
 }
 
 #[test]
-fn key_rotation_runs_once_and_drops_unused_epochs() {
+fn key_rotations_never_overlap_and_drop_unused_epochs() {
     let mut state = cluster();
     for index in [5, 6] {
         state.run(index, at(20, Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))));
@@ -383,7 +383,7 @@ fn force_new_cluster_demotes_and_fences_other_managers() {
 }
 
 #[test]
-fn restoring_alone_marks_other_nodes_as_removed() {
+fn single_node_restore_marks_other_nodes_as_removed() {
     let before = managers(3);
     let index = before.index();
     let alone = before.alone(Node { raft_id: Some(99), ..node(9, Role::Manager) });
@@ -407,18 +407,18 @@ fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
     }))
 }
 
-/// Any later leader may have to do the rotation, so it stays pending in the state until the command
-/// that performs it.
+/// Any future leader may have to perform these rotations, so each stays pending in the state until
+/// the command that performs it is applied.
 #[test]
-fn rotations_stay_pending_after_a_demotion_until_done() {
+fn demotion_schedules_rotations_that_stay_pending_until_done() {
     let mut state = managers(3);
     assert_eq!(state.pending_actions(), PendingActions::default());
     demote(&mut state, 60, node_id(3));
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };
     let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
     assert_eq!(state.pending_actions(), both);
-    // Neither counts: the former manager can decrypt this token, and this rotation started before
-    // it left.
+    // Neither of these clears a pending action: the former manager can decrypt the new token, and
+    // the key rotation started before that manager left.
     state.run(61, at(31, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed()))));
     state.run(62, at(32, use_epoch(2, &[])));
     assert_eq!((state.pending_actions(), state.epoch()), (both, Epoch(2)));

@@ -67,7 +67,7 @@ fn reenrollment_token_restores_a_workers_identity() {
 }
 
 #[test]
-fn reenrolled_worker_gets_its_new_credentials_recorded() {
+fn reenrollment_records_the_workers_new_credentials() {
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Ready)]))));
@@ -123,7 +123,8 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     // Later renewals do not count as another downtime.
     run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
     assert_eq!(woke(&state), woken);
-    // This manager was re-enrolled, so the others were running all along.
+    // An operator re-enrolled this manager, which shows that the other managers were running all
+    // along.
     let mut state = with_worker(90 * DAY);
     let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));

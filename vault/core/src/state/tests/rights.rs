@@ -134,7 +134,7 @@ fn root_only_actions_are_denied_to_operators_on_apply() {
 }
 
 #[test]
-fn rootless_owner_is_root_only_without_root_managers() {
+fn rootless_owner_is_root_only_in_rootless_clusters() {
     let place_as = |state: &mut State, index, n, is_rootless| {
         let place = place(state, is_rootless);
         state.run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), place))));

@@ -96,7 +96,7 @@ fn rollback_to_removed_secret_fails_without_blocking_updates() {
 }
 
 #[test]
-fn task_gets_new_versions_only_while_wanted_and_granted() {
+fn stopping_task_or_removed_grant_gets_no_updates() {
     let task = TaskId::from_entropy(entropy(30));
     let versions = |state: &State| {
         let node = state.tasks().get(task).unwrap().node;

@@ -106,7 +106,7 @@ fn token_admits_no_more_nodes_than_its_use_limit() {
 fn retried_join_returns_same_node_and_counts_once() {
     let mut state = with_token(None, Some(1));
     assert_eq!(state.run(3, at(30, join(1, Role::Manager, 1))), joined(1));
-    // The node got a different ID because it retried, or contacted two managers at once.
+    // The same node requests a different ID, because it retried or contacted two managers at once.
     let again = Node {
         id: NodeId::from_entropy([8; 17]),
         token: Some(token_id(1)),
@@ -357,7 +357,7 @@ fn invariant_each_key_has_one_node(state: &State) {
     }
     for key in 0..6 {
         let found = state.node_with_key(KeyPin([100 + key; 32]));
-        assert!(found.is_none_or(|node| node.is_proven_by(KeyPin([100 + key; 32]))));
+        assert!(found.is_none_or(|node| node.accepts_key(KeyPin([100 + key; 32]))));
     }
 }
 

@@ -15,7 +15,8 @@ fn run(state: &mut State, action: Action) -> Outcome {
     state.run(state.index() + 1, at(30, action))
 }
 
-/// The volume "shop" has secret 5 on nodes 2 and 3, but not on node 4. Version 2 is current.
+/// Returns a state in which the volume "shop" provides secret 5 on nodes 2 and 3, but not on node
+/// 4. Version 2 is current.
 fn rotated() -> State {
     let mut state = managers(3);
     run(&mut state, create_secret(5, "a"));
@@ -50,7 +51,7 @@ fn lags(state: &State) -> Vec<Option<Lag>> {
 }
 
 #[test]
-fn nodes_restart_one_at_a_time_with_newest_versions() {
+fn only_one_updated_node_restarts_at_a_time() {
     let state = &mut rotated();
     assert!(!report(state, 2, 1, Restart::Wanted));
     assert!(report(state, 2, 2, Restart::Wanted));
@@ -87,7 +88,7 @@ fn node_cannot_report_a_volume_it_never_had() {
 }
 
 #[test]
-fn a_volume_with_a_consumer_is_in_use() {
+fn volume_with_a_consumer_cannot_be_removed() {
     let state = &mut rotated();
     let check = |state: &State| state.require_unused(state.service_named("shop").unwrap());
     assert_eq!(check(state), Ok(()));

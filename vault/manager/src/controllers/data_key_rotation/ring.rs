@@ -1,7 +1,7 @@
 //! Repairs a keyring that holds the wrong key for an epoch.
 //!
-//! The leader sends its keys ahead of the entries that need them, so this is only needed if two
-//! leaders generated different keys with the same number.
+//! The leader sends its keys before the log entries that need them, so a repair is only needed if
+//! two leaders generated different keys for the same epoch.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::manager::Manager;
 /// A failure to get a data key from another manager.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RingError {
-    #[error("no reachable manager has the data key that this one lacks")]
+    #[error("this manager is missing a data key, and no reachable manager has it")]
     NotFound,
     #[error(transparent)]
     Keys(#[from] KeyChangeError),

@@ -17,9 +17,9 @@ use super::format::{FormatError, Header, Reader, Writer};
 use super::lock::{Key, Lock, UnlockError};
 use crate::manager::{CallError, Manager};
 
-/// Retry settings for the short time in which the keyring lags behind the state because a data key
-/// is still in transit.
-const KEYS_TRIES: u32 = 50;
+/// The number of times to check for a data key that the state already uses but that this manager
+/// has not received yet.
+const KEY_ATTEMPTS: u32 = 50;
 const KEYS_WAIT: Duration = Duration::from_millis(100);
 
 /// An error from preparing a backup.
@@ -28,7 +28,7 @@ pub enum SaveError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(
-        "this manager does not have the data keys that the values are sealed under: take the backup from another one"
+        "this manager is missing data keys that the backup needs: take the backup on another manager"
     )]
     KeysMissing,
     #[error("there is no cluster yet")]
@@ -74,10 +74,11 @@ pub async fn save(
     manager: &Manager,
     is_stale: bool,
 ) -> Result<(Header, View, std::sync::Arc<Keyring>), SaveError> {
-    for _ in 0..KEYS_TRIES {
+    for _ in 0..KEY_ATTEMPTS {
         let view = if is_stale { manager.consensus().view() } else { manager.read().await? };
         let ring = manager.keys().ring();
-        // The view was taken first, so this detects a key that has been destroyed since.
+        // Check that the keyring has the view's keys. The view was taken first, so this also
+        // detects a key that has been destroyed since then.
         let epochs = [view.state.oldest_epoch(), view.state.epoch()];
         if epochs.into_iter().all(|epoch| ring.key(epoch).is_some()) {
             let cluster = view.state.cluster().ok_or(SaveError::NoCluster)?;

@@ -1,5 +1,5 @@
-//! The plaintext format of a backup: a head, followed by parts. The last part summarizes the
-//! others.
+//! The format of a backup before encryption: a fixed preamble (`head`), followed by a sequence of
+//! parts. The last part contains a record count and a digest of everything before it.
 //!
 //! ```text
 //! head:  magic "COFFBAK1" | version u16 | reserved u16 = 0
@@ -119,7 +119,7 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the head, the header and the keyring.
+    /// Writes the preamble, the header and the keyring.
     pub(super) fn start(out: W, header: Header, keyring: &[u8]) -> io::Result<Self> {
         let mut writer = Self { out, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         writer.put(MAGIC)?;
@@ -169,7 +169,7 @@ pub(super) struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the head and the header.
+    /// Reads the preamble and the header.
     pub(super) fn start(input: R) -> Result<(Self, Header), FormatError> {
         let mut reader = Self { input, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         let mut head = Zeroizing::new(Vec::new());

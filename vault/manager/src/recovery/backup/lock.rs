@@ -17,8 +17,8 @@ const WORK_FACTOR: u8 = 18;
 /// The highest scrypt cost accepted from a file, which is four times the default.
 const WORK_FACTOR_MAX: u8 = 20;
 
-/// The maximum size of the age header, which lists the recipients. It is enough for about 150 of
-/// them, and parsing stops there.
+/// The maximum size of the age header, which lists the recipients. This is enough for about 150
+/// recipients, and a longer header is rejected.
 const START_BYTES_MAX: u64 = 16 << 10;
 
 /// A reader that yields a file's plaintext.
@@ -75,15 +75,15 @@ pub enum KeyError {
 /// An error from decrypting a backup. None of its contents have been used.
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
-    #[error("it is not an age file, or its header is damaged")]
+    #[error("the input is not an age file, or its header is damaged")]
     NotAge,
     #[error("wrong identity or passphrase")]
     WrongKey,
-    #[error("it is encrypted with a passphrase, but an identity was given")]
+    #[error("the file is encrypted with a passphrase, but an identity was given")]
     NeedsPassphrase,
-    #[error("it is encrypted to recipients, but a passphrase was given")]
+    #[error("the file is encrypted to recipients, but a passphrase was given")]
     NeedsIdentity,
-    #[error("its scrypt work factor is too high (2^{asked}, the limit is 2^{WORK_FACTOR_MAX})")]
+    #[error("the scrypt work factor is too high (2^{asked}, the limit is 2^{WORK_FACTOR_MAX})")]
     Work { asked: u8 },
     #[error("the backup cannot be read")]
     Io(#[source] io::Error),
@@ -103,7 +103,7 @@ fn passphrase(bytes: &[u8]) -> Option<SecretString> {
 }
 
 impl Lock {
-    /// Accepts either recipient public keys or a passphrase, but not both.
+    /// Creates a lock from either recipient public keys or a passphrase. Fails if both are given.
     pub fn new(recipients: &[String], typed: &Zeroizing<Vec<u8>>) -> Result<Self, LockError> {
         match (recipients.len(), typed.len()) {
             (0, 0) => Err(LockError::Nothing),
@@ -146,7 +146,8 @@ fn recipient(text: &str) -> Option<Box<dyn Recipient + Send>> {
 }
 
 impl Key {
-    /// Accepts either an identity file's contents or a passphrase, but not both.
+    /// Creates a key from either the contents of an identity file or a passphrase. Fails if both
+    /// are given.
     pub fn new(
         identity: &Zeroizing<Vec<u8>>,
         typed: &Zeroizing<Vec<u8>>,
@@ -208,8 +209,8 @@ impl<R: Read> Read for LimitedReader<R> {
     }
 }
 
-/// Maps age's errors to ours, so that its messages are not shown to users. The library may add more
-/// variants.
+/// Converts an error from the age library, so that its messages are not shown to users.
+/// Unrecognized variants, which the library may add in the future, are reported as `NotAge`.
 fn unlock_error(error: &DecryptError) -> UnlockError {
     match error {
         DecryptError::NoMatchingKeys

@@ -221,7 +221,7 @@ fn only_the_matching_passphrase_opens_a_backup() {
 }
 
 #[test]
-fn lock_requires_either_recipients_or_a_passphrase() {
+fn encryption_requires_either_recipients_or_a_passphrase() {
     let (_, recipient) = identity();
     let text = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     for (recipients, passphrase, expected) in [
@@ -239,7 +239,7 @@ fn lock_requires_either_recipients_or_a_passphrase() {
 }
 
 #[test]
-fn key_requires_either_an_identity_or_a_passphrase() {
+fn decryption_requires_either_an_identity_or_a_passphrase() {
     let (key, _) = identity();
     let typed = Zeroizing::new(b"a long passphrase".to_vec());
     assert_eq!(Key::new(&none(), &none()).err(), Some(KeyError::Nothing));

@@ -77,7 +77,7 @@ fn access_commands_round_trip_and_match_golden_bytes() {
     assert_eq!(outcome_from(Some(outcome_to(&refused))).unwrap(), refused);
 }
 
-/// In particular, a revoked binding of a built-in group must not reappear.
+/// Restoring must not bring back a built-in group's binding that was revoked.
 #[test]
 fn policy_is_restored_from_snapshot() {
     let mut state = State::default();

@@ -1,4 +1,5 @@
-//! Tests the fields that were added to the original cluster record.
+//! Tests the encoding of cluster settings, backups, autolock, revocations, pending actions and peer
+//! keys.
 
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::seat::{Demotion, SeatChange};
@@ -87,7 +88,7 @@ fn pending_actions_and_active_key_are_restored() {
 }
 
 #[test]
-fn seats_and_their_changes_round_trip() {
+fn peer_key_and_demotion_changes_round_trip() {
     let (old, new) = (KeyPin([1; 32]), KeyPin([2; 32]));
     let changes = [
         SeatChange::Admit { replaces: None, key: old },

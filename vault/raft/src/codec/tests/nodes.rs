@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Returns the actions that were added for clusters with several managers.
+/// Returns sample actions on nodes, keys and the cluster, each with the name of its golden file.
 pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
     let node = NodeId::from_entropy([2; 17]);
     let pin = Some(KeyPin([5; 32]));

@@ -1,4 +1,4 @@
-//! Tests the encoding of later additions to secrets and configs: templates and canary versions.
+//! Tests the encoding of templates, secret drivers and canary versions.
 
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::state::command::{ClusterAction, SecretAction};

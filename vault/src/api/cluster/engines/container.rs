@@ -10,7 +10,7 @@ use coffer_proto::swarmkit::{
 
 /// Mount propagation modes, indexed by Docker's enum values.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
-/// Marks a network that every engine has.
+/// The label that marks a predefined network, which every engine has.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
 
 fn number(size: u64) -> i64 {
@@ -23,7 +23,8 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
     let ContainerOptions {
         labels,
         mounts,
-        // A stock engine would create the bridge but not give the container its aliases.
+        // Named networks are omitted, because a stock engine would create the bridge but not give
+        // the container its aliases.
         networks: _,
         // These four belong to the task rather than the container spec.
         log: _,
@@ -37,7 +38,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         ulimits,
         is_read_only,
         init,
-        // Handled with the health check.
+        // This option is converted together with the health check.
         has_no_health_check: _,
         oom_score_adj,
         has_tty,

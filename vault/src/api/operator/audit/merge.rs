@@ -1,6 +1,6 @@
-//! Merges many logs, each read in record order, into one sequence ordered by time. Every manager
-//! records every change, so identical copies are emitted once. A copy that differs is emitted as
-//! well.
+//! Merges many audit logs into one sequence ordered by time. Every manager records every change, so
+//! identical copies of a record are emitted only once. If the copies differ, each variant is
+//! emitted.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::nodes::{AuditNode, Nodes};
 
-/// The total number of records buffered across all logs. It is exceeded if there are very many
-/// logs.
+/// The target for the number of records buffered across all logs. With very many logs it is
+/// exceeded, because each log buffers at least `PAGE_RECORDS_MIN`.
 const BUFFERED: u32 = 4_096;
 const PAGE_RECORDS_MIN: u32 = 8;
 /// The number of recent changes remembered for deduplication. A manager that lags further behind
@@ -33,8 +33,8 @@ pub(super) struct Source {
     /// The next record number to request. `None` means the oldest, or the newest when reading
     /// backward.
     next: Option<u64>,
-    /// The last record at the start of this round, so that a busy log cannot prolong the round
-    /// forever.
+    /// The number of the log's last record when this round started. Reading stops there, so that a
+    /// busy log cannot prolong the round forever.
     end: Option<u64>,
     buffer: VecDeque<v1::AuditRecord>,
     is_done: bool,
@@ -65,7 +65,8 @@ impl Source {
         }
     }
 
-    /// Skips the initial sync, for lookups that can miss the last second of records.
+    /// Skips syncing the log before the first page. Use this only for lookups that can tolerate
+    /// missing the last second of records.
     pub(super) fn without_sync(self) -> Self {
         Self { has_answered: true, ..self }
     }
@@ -74,8 +75,8 @@ impl Source {
         format!("{}/{log}", holder.name())
     }
 
-    /// Returns whether this is a log of rescued records that has been fully read. Records rescued
-    /// later already appeared in the reader's other logs, and must not be shown again.
+    /// Returns whether this is a log of rescued records that has been read to the end. Any records
+    /// rescued later have already been shown from the other logs, and must not be shown again.
     fn is_used_up(&self) -> bool {
         Log::parse_rescued(self.log).is_some() && self.is_done && self.buffer.is_empty()
     }
@@ -251,8 +252,8 @@ impl Merge {
         }
     }
 
-    /// Switches from backward to forward reading at the current position. Sources that did not
-    /// respond start at `since` instead.
+    /// Switches from reading backward to reading forward, at the current position. Sources whose
+    /// node did not respond start at the time `since` instead.
     pub(super) fn switch_to_forward(&mut self, since: u64) {
         for source in &mut self.sources {
             source.next = source.position().map(|number| number.saturating_add(1));

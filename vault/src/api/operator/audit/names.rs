@@ -17,11 +17,11 @@ use super::nodes::{AuditNode, Nodes};
 /// The number of removed objects whose names are cached per query.
 const CACHED_NAMES_MAX: usize = 4_096;
 /// The maximum number of removed objects that one name resolves to, newest first.
-const NAMESAKES_MAX: usize = 1_000;
+const SAME_NAME_OBJECTS_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(super) struct Names {
-    /// Removed objects by ID. `None` caches a failed lookup.
+    /// Removed objects, keyed by ID. `None` means that the lookup found nothing.
     removed: BTreeMap<String, Option<v1::AuditObject>>,
     /// Managers that did not respond. They are not retried just to resolve a name.
     silent: Vec<AuditNode>,
@@ -47,7 +47,8 @@ fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
 impl Names {
     /// Returns all objects that have or had this name.
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
-        let mut found = self.removals(nodes, &name.to_ascii_lowercase(), NAMESAKES_MAX).await;
+        let mut found =
+            self.removals(nodes, &name.to_ascii_lowercase(), SAME_NAME_OBJECTS_MAX).await;
         let (state, folded) = (nodes.state(), Folded::of(name));
         let values = [state.secrets(), state.configs()]
             .into_iter()

@@ -25,7 +25,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that has records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AuditNode {
-    /// `None` for the local node if it is not a manager.
+    /// The node's ID, or `None` for the local node if it is not a manager.
     pub id: Option<NodeId>,
     pub hostname: String,
     pub is_manager: bool,
@@ -40,7 +40,7 @@ impl AuditNode {
 
 /// One reader's access to the records of all nodes.
 pub(super) struct Nodes {
-    /// `None` if this node is not a manager.
+    /// The caller, whose permissions are checked. `None` if this node is not a manager.
     pub reader: Option<Reader>,
     pub files: Files,
     pub relay: Arc<Relay>,

@@ -27,7 +27,7 @@ const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 /// The maximum number of values for each of `--who`, `--object` and `--call`.
 const VALUES_MAX: usize = 16;
 const VALUE_BYTES_MAX: usize = 255;
-/// A long response includes a cursor after this many records.
+/// The number of records between cursors in a long response.
 const CURSOR_EVERY: usize = 1_000;
 
 type Sender = mpsc::Sender<Result<v1::AuditAnswer, Status>>;
@@ -75,8 +75,8 @@ impl Query {
         Ok(query)
     }
 
-    /// Returns notices about services that currently read the requested objects without their opens
-    /// being recorded.
+    /// Returns a notice for each service that uses a requested object in a way that the secret
+    /// access log cannot record.
     fn blind_spots(&self) -> BTreeSet<String> {
         let state = self.nodes.state();
         let rights = rights(&self.nodes, &state);
@@ -114,8 +114,8 @@ impl Query {
         }
     }
 
-    /// Adds each log's rescued records, for the first round only. A cursor includes them until they
-    /// have all been read.
+    /// Adds a source for each log's rescued records. These sources are only read in the first
+    /// round, and stay in the cursor until they have been read to the end.
     fn add_rescued(&mut self, after: &BTreeMap<String, u64>) {
         let rescued = |source: &Source| {
             let log = Log::parse(source.log)?.rescued_name();
@@ -171,8 +171,8 @@ impl Query {
         }
     }
 
-    /// Seeks back to the start of the last `limit` records. They are then read again, so none have
-    /// to be buffered.
+    /// Reads backward to the start of the last `limit` records. The records are then read again
+    /// going forward, so none of them have to be buffered.
     async fn seek_to_tail(&mut self) {
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
@@ -217,7 +217,7 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
             "several nodes match --node: use an ID from coffer node ls",
         )),
         (None, _) => {
-            Err(Status::not_found("no node with records matches --node: see coffer node ls"))
+            Err(Status::not_found("--node matches no node with audit records: see coffer node ls"))
         }
     }
 }

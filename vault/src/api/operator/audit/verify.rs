@@ -1,5 +1,6 @@
-//! Verifies the managers' audit logs and creates checkpoints. Each manager checks its own logs, and
-//! this one compares the results with the heads in the state and with any checkpoints.
+//! Verifies the managers' audit logs and creates checkpoints. Each manager checks its own logs. The
+//! manager that received the request compares the results with the chain heads in the cluster state
+//! and with any supplied checkpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +26,14 @@ use crate::api::convert::nanos;
 
 /// The maximum number of checkpoints in one call.
 const CHECKPOINTS_MAX: usize = 1_000;
-/// Long enough to read several gigabytes from a slow disk.
+/// The timeout for a manager to check its logs. It is long enough to read several gigabytes from a
+/// slow disk.
 const CHECK_TIMEOUT: Duration = Duration::from_mins(9);
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a majority before using this manager's local copy of the heads.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A manager's chains at a point in time.
+/// The state of a manager's three audit hash chains at a point in time.
 type ChainsAtTime = ([Chain; 3], Timestamp);
 
 pub(super) async fn managers(
@@ -96,7 +98,8 @@ async fn verify_one(
     node: &Node,
     checkpoints: &[Checkpoint],
 ) -> v1::VerifyAuditResponse {
-    // Report a broken link every time, even if it is already known.
+    // Clear `broken_at`, so that a break in the hash chain is reported every time, even if it is
+    // already known.
     let own = published(state, node.id).unwrap_or_default();
     let first = |chain: Chain| if own.raft_id == 0 { u64::MAX } else { chain.first };
     let mut known: Vec<ChainsAtTime> = vec![(

@@ -63,7 +63,7 @@ fn parse_errors_give_line_number_without_echoing_content() {
 }
 
 #[test]
-fn can_requires_all_names_and_cannot_requires_none() {
+fn policy_file_assertions_check_every_matching_name() {
     let facts = "group team ann\ngrant team reader a-b-*\ngrant ann admin * until 1970-01-02\n";
     for (line, expected) in [
         ("can ann read secret/a-b-*", ""),
@@ -71,11 +71,11 @@ fn can_requires_all_names_and_cannot_requires_none() {
         ("cannot ann read secret/b-*", ""),
         (
             "cannot ann read secret",
-            "ann can read 'secret/a-b-*', because of: grant team reader a-b-*",
+            "ann can read 'secret/a-b-*': allowed by 'grant team reader a-b-*'",
         ),
         (
             "cannot team read secret/A-B-c",
-            "team can read secret/a-b-c, because of: grant team reader a-b-*",
+            "team can read secret/a-b-c: allowed by 'grant team reader a-b-*'",
         ),
         ("cannot ann write cluster", ""),
         ("cannot anne read secret", "the file has no identity or group anne"),
@@ -102,7 +102,7 @@ fn every_fact_kind_can_be_applied_exported_and_removed() {
     );
     world.apply_file(None, &file).unwrap();
     assert_eq!(world.export(None), file);
-    // A group becomes an identity, and takes over a key.
+    // The group `team` becomes an identity, and takes over Ann's SSH key.
     let next = format!("identity team\nlogin team ssh {}\n", Fingerprint([1; 32]));
     world.apply_file(None, &next).unwrap();
     assert_eq!(world.export(None), next);
@@ -165,7 +165,7 @@ fn team_lead_applies_only_within_their_scope() {
 }
 
 #[test]
-fn batch_is_atomic_and_authorized_by_prior_rights() {
+fn batch_is_atomic_and_checked_against_initial_rights() {
     let mut world = shop();
     let handover = "scope shop-*\ngrant dev admin shop-*\n";
     assert!(
@@ -184,7 +184,7 @@ fn batch_is_atomic_and_authorized_by_prior_rights() {
 }
 
 #[test]
-fn apply_keeps_tokens_and_suspensions_or_warns() {
+fn apply_preserves_tokens_and_warns_before_revoking_them() {
     let mut world = shop();
     let token = Token {
         digest: AccessToken([0xab; 32]),
@@ -212,7 +212,7 @@ fn apply_keeps_tokens_and_suspensions_or_warns() {
 }
 
 #[test]
-fn unlisted_oidc_users_keep_identity_but_lose_grants() {
+fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
     let mut world = World::of(&[]);
     let url = coffer_pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
     let client = Some(OidcClient {
@@ -236,8 +236,8 @@ fn unlisted_oidc_users_keep_identity_but_lose_grants() {
         assert_eq!(world.plan(None, file).unwrap().changes, []);
     }
     assert_eq!(world.state.policy().identity("ann").map(|one| one.logins.len()), Some(1));
-    // A suspended user is kept even if she has another login. Otherwise the provider would let her
-    // back in under a new name.
+    // A suspended user's identity is kept even if it has another login. Otherwise the user could
+    // log in again through the provider under a new name.
     world.root([change("ann", |ann| {
         ann.add_login = Some(crate::access::Login::SshKey(Fingerprint(bytes_of("ann"))));
         ann.is_suspended = Some(true);
@@ -257,7 +257,7 @@ fn plan_lists_affected_objects_and_omits_existing_rights() {
 }
 
 #[test]
-fn apply_size_is_limited_to_fit_the_audit() {
+fn apply_must_fit_in_the_audit_log() {
     let world = World::of(&[]);
     let file = |count, width| {
         world.export(None)

@@ -16,7 +16,8 @@ const GROUPS: [&str; 2] = ["red", "blue"];
 const PATTERNS: [&str; 6] = ["*", "a-*", "a-b-*", "a-x", "b-*", "b"];
 const SECRETS: [&str; 6] = ["a-x", "A-b-y", "a-z", "ab", "b", "B-z"];
 const SERVICES_HERE: [&str; 2] = ["a-web", "b-web"];
-/// Expiry times in seconds. Histories run before the first one, and sessions outlast the last.
+/// Expiry times in seconds. All test actions run before the first expiry, and sessions outlast the
+/// second.
 const ENDS: [u64; 3] = [100, 200, u64::MAX];
 
 type Verdict = Result<(), TestCaseError>;
@@ -286,7 +287,7 @@ fn colluding_users_cannot_gain_new_rights() {
 }
 
 #[test]
-fn applied_export_reproduces_policy_and_plan_lists_all_effects() {
+fn applying_an_export_reproduces_the_policy_as_planned() {
     let checked = check(None, (world(), world()), |(mut world, mut other)| {
         for one in [&mut world, &mut other] {
             one.root(PEOPLE_HERE.map(|name| change(name, |it| it.is_suspended = Some(false))));
@@ -360,7 +361,7 @@ fn policy_file_assertions_agree_with_the_cluster() {
 }
 
 #[test]
-fn right_is_explained_exactly_when_the_command_succeeds() {
+fn access_explanations_agree_with_command_outcomes() {
     assert_eq!(check_explanations(None), Ok(()));
     assert!(check_explanations(Some(Bug::FoldForgotten)).is_err());
 }
@@ -372,7 +373,7 @@ fn changing_a_service_requires_use_of_its_secrets() {
 }
 
 #[test]
-fn right_revoked_before_apply_is_enforced() {
+fn command_fails_if_right_is_revoked_before_apply() {
     assert_eq!(check_revocation(None), Ok(()));
     assert!(check_revocation(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
 }

@@ -57,7 +57,7 @@ fn approval_grants_the_requested_role_once_starting_now() {
 }
 
 #[test]
-fn only_authorized_callers_close_a_request_as_themselves() {
+fn only_authorized_callers_can_close_a_request() {
     use Verdict::{Approved, Denied, Withdrawn};
     let mut world = waiting();
     world.root([give("app admin shop-*", world.later(60)), give("ops admin bank-*", FOREVER)]);
@@ -143,7 +143,7 @@ fn requests_are_personal_immutable_and_limited() {
     for (action, expected) in [
         (asking("r", "ci admin *", 600), "cannot be changed"),
         (asking("s", "dev admin *", 600), "only for itself"),
-        (asking("s", "ci deployer shop-*", 600), "is already deployer"),
+        (asking("s", "ci deployer shop-*", 600), "already has the deployer role"),
         (asking("s", "ci admin *", 0), "1 s to 30 days"),
         (asking("s", "ci admin *", 30 * 86_400 + 1), "1 s to 30 days"),
         (asking_for("s", "ci admin *", 1, " "), "needs a reason"),

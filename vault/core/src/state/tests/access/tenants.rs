@@ -25,13 +25,13 @@ fn automatic_rollback_requires_the_authors_rights() {
 }
 
 #[test]
-fn a_team_lead_cannot_admit_a_providers_group() {
+fn team_lead_cannot_grant_roles_to_oidc_groups() {
     let refusal = shop().error_for("lead", give("corp:everyone reader shop-db", FOREVER));
     assert!(refusal.contains("that lets all its members log in"), "{refusal}");
 }
 
 #[test]
-fn share_covers_broadest_prefix_and_in_flight_changes() {
+fn quota_uses_broadest_prefix_and_counts_pending_changes() {
     let mut world = shop();
     world.root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
     world.by("lead", give("sub developer shop-a-*", FOREVER)).unwrap();
@@ -58,7 +58,7 @@ fn canary_fails_when_its_author_loses_write_access() {
     assert_eq!(decisions(&world), [], "the canary waits for shop-web's tasks");
     world.root([change("dev", |change| change.is_suspended = Some(true))]);
     let decision = decisions(&world).remove(0);
-    assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started it"));
+    assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started the canary"));
     world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
     assert_eq!(world.state.secrets().get(id).unwrap().current(), 1);
     assert_eq!(world.state.canary_authors().count(), 0);
