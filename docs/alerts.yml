@@ -19,7 +19,7 @@ groups:
           summary: "{{ $labels.instance }} has no leader and cannot accept changes"
           description: "Run coffer status on that node to see which managers are missing, or whether this one was removed."
       - alert: CofferLeftBehind
-        expr: coffer_left_behind == 1
+        expr: coffer_manager_excluded == 1
         labels: { severity: page }
         annotations:
           summary: "The manager on {{ $labels.instance }} was removed or left out of a forced new cluster"
@@ -58,7 +58,7 @@ groups:
           summary: "The leader changed {{ $value }} times in the past hour"
           description: "Check for a stalled disk (coffer_flush_seconds) or packet loss."
       - alert: CofferDiskHangs
-        expr: coffer_disk_hanging == 1
+        expr: coffer_disk_stalled == 1
         labels: { severity: page }
         annotations:
           summary: "The disk on {{ $labels.instance }} is not responding"
@@ -91,35 +91,35 @@ groups:
           summary: "Secrets, configs and services use over 87.5% of the memory budget on {{ $labels.instance }}"
           description: "Remove unused objects, or raise --memory-budget on every manager."
       - alert: CofferCertificateEnds
-        expr: coffer_certificate_late_timestamp_seconds - time() < 0
+        expr: coffer_certificate_renewal_overdue_timestamp_seconds - time() < 0
         for: 1h
         labels: { severity: ticket }
         annotations:
           summary: "Certificate renewal is overdue for manager {{ $labels.node_id }}"
           description: "Run coffer status to see when the certificate expires, and check the cofferd log on that node."
       - alert: CofferRootEnds
-        expr: coffer_root_certificate_end_timestamp_seconds - time() < 365 * 86400
+        expr: coffer_root_certificate_expiry_timestamp_seconds - time() < 365 * 86400
         for: 1h
         labels: { severity: ticket }
         annotations:
           summary: "The root certificate expires in {{ $value | humanizeDuration }}"
           description: "Rotate it with coffer swarm ca --rotate."
       - alert: CofferClockWrong
-        expr: abs(coffer_clock_difference_seconds) - coffer_clock_doubt_seconds > 1
+        expr: abs(coffer_clock_difference_seconds) - coffer_clock_uncertainty_seconds > 1
         for: 2m
         labels: { severity: ticket }
         annotations:
           summary: "The clocks on {{ $labels.instance }} and manager {{ $labels.node_id }} differ by {{ $value }} s"
           description: "Run coffer status to see which clock is wrong, and synchronize it with NTP."
       - alert: CofferBackupOld
-        expr: coffer_backup_every_seconds > 0 and time() - coffer_backup_last_verified_timestamp_seconds > 600 + 2 * coffer_backup_every_seconds
+        expr: coffer_backup_interval_seconds > 0 and time() - coffer_backup_last_verified_timestamp_seconds > 600 + 2 * coffer_backup_interval_seconds
         for: 5m
         labels: { severity: page }
         annotations:
           summary: "The scheduled backup is overdue"
           description: "Run coffer status to see which manager failed and why. Until it is fixed, use coffer backup save."
       - alert: CofferBackupFails
-        expr: coffer_backup_failures_in_a_row > 1
+        expr: coffer_backup_consecutive_failures > 1
         labels: { severity: ticket }
         annotations:
           summary: "{{ $value }} scheduled backups failed in a row"

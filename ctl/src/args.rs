@@ -265,6 +265,8 @@ pub(crate) enum SwarmCommand {
         /// Rotate the key. Only managers that were offline still use the old one
         #[arg(long)]
         rotate: bool,
+        #[command(flatten)]
+        format: JsonArgs,
     },
     /// Unlock this manager
     #[command(

@@ -88,7 +88,7 @@ pub(crate) enum CallError {
     #[error("no valid response from {host}: {reason}; {}", broken_advice(.host))]
     Broken { host: Host, reason: String },
     #[error(
-        "no response from {host} within {} seconds; make sure it is cofferd, and check its log",
+        "no response from {host} within {} seconds; make sure cofferd is listening there, and check its log",
         .time_limit.as_secs()
     )]
     TimedOut { host: Host, time_limit: Duration },

@@ -19,6 +19,15 @@ pub(crate) struct Column {
     pub(crate) is_shown: bool,
     /// Whether the cells may be truncated to fit a narrow terminal.
     is_abbreviated: bool,
+    /// Whether the column may be omitted to fit a narrow terminal.
+    is_optional: bool,
+}
+
+impl Column {
+    /// Allows the column to be omitted to fit a narrow terminal. The rightmost is omitted first.
+    pub(crate) const fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
+    }
 }
 
 /// The ID column for objects that can be referred to by an ID prefix, so their IDs are safe to
@@ -27,12 +36,12 @@ pub(crate) const ID_COLUMN: Column = Column { is_abbreviated: true, ..shown("ID"
 
 /// Creates a column that appears in the default table.
 pub(crate) const fn shown(field: &'static str, header: &'static str) -> Column {
-    Column { field, header, is_shown: true, is_abbreviated: false }
+    Column { field, header, is_shown: true, is_abbreviated: false, is_optional: false }
 }
 
 /// Creates a column that is available only to templates.
 pub(crate) const fn hidden(field: &'static str, header: &'static str) -> Column {
-    Column { field, header, is_shown: false, is_abbreviated: false }
+    Column { is_shown: false, ..shown(field, header) }
 }
 
 /// One row of a list: its cells, and the labels that templates can look up with `.Label`.
@@ -86,6 +95,12 @@ impl Listing {
         let mut rows = self.table(false);
         if self.columns[0].is_abbreviated && !table::fits(&rows, width) {
             rows = self.table(true);
+        }
+        let optional = self.columns.iter().filter(|column| column.is_optional);
+        for column in optional.rev() {
+            if !table::fits_when_wrapped(&rows, width) {
+                table::remove_column(&mut rows, column.header);
+            }
         }
         table::append(&mut page, &rows);
         Ok(page.print()?)

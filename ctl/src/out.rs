@@ -10,14 +10,26 @@ use std::thread;
 use coffer_pki::client::is_printable;
 use console::Term;
 use rustix::event::{PollFd, PollFlags};
+use serde::Serialize;
 use tokio::sync::oneshot;
+use zeroize::Zeroizing;
 
 use crate::page::{Page, Tone};
 use crate::progress;
 
+/// Large enough that the buffer never grows, which would leave a copy of a token in freed memory.
+const JSON_BUFFER_BYTES: usize = 4_096;
+
 /// Writes one line to standard output.
 pub(crate) fn line(text: impl Display) -> io::Result<()> {
     write(&mut io::stdout(), format_args!("{text}\n"))
+}
+
+/// Writes a small value as one line of JSON. The buffer is wiped, so the value may contain a token.
+pub(crate) fn json(value: &impl Serialize) -> io::Result<()> {
+    let mut buffer = Zeroizing::new(Vec::with_capacity(JSON_BUFFER_BYTES));
+    serde_json::to_writer(&mut *buffer, value)?;
+    line(String::from_utf8_lossy(&buffer))
 }
 
 /// Writes one line of output from a command that changes the cluster. A closed pipe is ignored,

@@ -48,7 +48,10 @@ impl Page {
 
     pub(crate) fn for_stream(stream: &Term) -> Self {
         let width = stream.is_term().then(|| stream.size().1.into());
-        Self { text: String::new(), width, has_color: stream.features().colors_supported() }
+        // By convention, an empty `NO_COLOR` has no effect.
+        let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let has_color = stream.is_term() && !console::is_dumb() && !is_disabled;
+        Self { text: String::new(), width, has_color }
     }
 
     #[cfg(test)]

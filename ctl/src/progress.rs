@@ -11,7 +11,7 @@ use crate::out;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(120);
 const SPINNER: &str = "{spinner} {msg}";
-const BAR: &str = "{spinner} [{bar:16}] {msg}";
+const BAR: &str = "{spinner} [{bar:12}] {msg}";
 
 /// Returns the progress bar that is currently on the screen, if any. It must be hidden while other
 /// output is printed.

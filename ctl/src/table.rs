@@ -33,12 +33,8 @@ pub(crate) fn append(page: &mut Page, rows: &[Vec<String>]) {
         return layout(rows).lines().for_each(|line| page.line(Tone::Plain, line));
     };
     let mut rows = sanitize(rows);
-    if !fits(&rows, width) && rows.len() > 1 {
-        let used = widths(&rows[1..], str::len);
-        for row in &mut rows {
-            let mut used = used.iter();
-            row.retain(|_| used.next() != Some(&0));
-        }
+    if !fits(&rows, width) {
+        remove_empty_columns(&mut rows);
     }
     let Some((header, body)) = rows.split_first() else { return };
     let Some(widths) = shrink(&rows, width) else { return append_list(page, header, body) };
@@ -51,6 +47,28 @@ pub(crate) fn append(page: &mut Page, rows: &[Vec<String>]) {
 /// Returns whether a table fits a terminal without wrapping.
 pub(crate) fn fits(rows: &[Vec<String>], width: usize) -> bool {
     total(&widths(rows, measure_text_width)) <= width
+}
+
+/// Returns whether `append` can show the rows as a table rather than as a list.
+pub(crate) fn fits_when_wrapped(rows: &[Vec<String>], width: usize) -> bool {
+    let mut rows = rows.to_vec();
+    remove_empty_columns(&mut rows);
+    shrink(&rows, width).is_some()
+}
+
+pub(crate) fn remove_column(rows: &mut [Vec<String>], header: &str) {
+    let Some(column) = rows[0].iter().position(|name| name == header) else { return };
+    for row in rows {
+        row.remove(column);
+    }
+}
+
+fn remove_empty_columns(rows: &mut [Vec<String>]) {
+    let used = widths(rows.get(1..).unwrap_or_default(), str::len);
+    for row in rows {
+        let mut used = used.iter();
+        row.retain(|_| used.next() != Some(&0));
+    }
 }
 
 fn sanitize(rows: &[Vec<String>]) -> Vec<Vec<String>> {

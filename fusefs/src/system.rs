@@ -480,7 +480,10 @@ mod tests {
             return hang();
         }
         if !rustix::process::geteuid().is_root() || mount::open_device().is_err() {
-            return;
+            // Write to stderr directly, because the test harness hides the output of passing tests.
+            let line =
+                "SKIPPED: process_can_be_killed_during_its_own_lookup: needs root and FUSE\n";
+            return std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
         }
         let test = "system::tests::process_can_be_killed_during_its_own_lookup";
         let mut child = Command::new(std::env::current_exe().unwrap())

@@ -64,7 +64,7 @@ pub fn issue_crl(
     if root.key != root_key.authority_key() {
         return Err(CrlError::RootKey);
     }
-    let end_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
+    let expiry_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
     // This is a closure because rcgen's time type cannot be named in this crate.
     #[expect(
         clippy::arithmetic_side_effects,
@@ -81,7 +81,7 @@ pub fn issue_crl(
     });
     let params = CertificateRevocationListParams {
         this_update: moment(plan.now_secs),
-        next_update: moment(end_secs),
+        next_update: moment(expiry_secs),
         crl_number: SerialNumber::from(plan.number),
         issuing_distribution_point: None,
         revoked_certs: revoked.collect(),

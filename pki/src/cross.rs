@@ -74,8 +74,8 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let mut params = params_like(&subject).ok_or(CrossError::Name)?;
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
-    let end_secs = subject.not_after_secs.min(issuer.not_after_secs);
-    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, end_secs);
+    let expiry_secs = subject.not_after_secs.min(issuer.not_after_secs);
+    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
     let made = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;

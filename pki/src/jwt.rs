@@ -130,8 +130,12 @@ impl<'a> Jwt<'a> {
         expected: ExpectedClaims<'_>,
         now_secs: u64,
     ) -> Result<Claims<'_>, JwtError> {
-        let signed = (self.signed.as_bytes(), self.signature.as_slice());
-        keys.verify(self.key_id.as_deref(), self.algorithm, signed)?;
+        keys.verify(
+            self.key_id.as_deref(),
+            self.algorithm,
+            self.signed.as_bytes(),
+            self.signature.as_slice(),
+        )?;
         if self.claimed_issuer() != expected.issuer {
             return Err(JwtError::Issuer);
         }

@@ -90,8 +90,8 @@ pub fn issue_leaf(
         return Err(LeafError::SameKeyAsRoot);
     }
 
-    let end_secs = plan.now_secs.saturating_add(plan.lifetime_secs).min(root.not_after_secs);
-    let params = params(plan, public, end_secs).map_err(LeafError::Make)?;
+    let expiry_secs = plan.now_secs.saturating_add(plan.lifetime_secs).min(root.not_after_secs);
+    let params = params(plan, public, expiry_secs).map_err(LeafError::Make)?;
     let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
     let issuer = issuer.map_err(LeafError::Make)?;
     let made = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
@@ -113,7 +113,7 @@ fn only_root(root_pem: &str) -> Result<Vec<u8>, LeafError> {
 pub(crate) fn params(
     plan: &LeafPlan<'_>,
     public: &PublicKey,
-    end_secs: u64,
+    expiry_secs: u64,
 ) -> Result<CertificateParams, rcgen::Error> {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, plan.cluster);
@@ -135,7 +135,7 @@ pub(crate) fn params(
     params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
-    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, end_secs);
+    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
     Ok(params)
 }
 

@@ -173,8 +173,8 @@ impl IssueParams {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
         let begin_secs = self.now_secs.saturating_sub(BACKDATE_SECS);
-        let end_secs = self.now_secs.saturating_add(lifetime_secs);
-        profile::set_serial_and_validity(&mut params, self.serial, begin_secs, end_secs);
+        let expiry_secs = self.now_secs.saturating_add(lifetime_secs);
+        profile::set_serial_and_validity(&mut params, self.serial, begin_secs, expiry_secs);
         params
     }
 }

@@ -81,7 +81,7 @@ fn issue_named(
 
 /// Returns the earliest expiry in a root bundle as a Unix timestamp, or `None` if a root cannot be
 /// parsed.
-pub fn end_secs(roots_pem: &str) -> Option<u64> {
+pub fn expiry_secs(roots_pem: &str) -> Option<u64> {
     let roots = pem_to_der(roots_pem).ok()?;
     let ends =
         roots.iter().map(|der| Certificate::read_any(der).ok().map(|read| read.not_after_secs));
@@ -131,8 +131,8 @@ mod tests {
         let pem = issue_root(&plan, &key).unwrap();
         assert!(pem.starts_with("-----BEGIN CERTIFICATE-----"), "{pem}");
         assert_eq!(pem.matches("BEGIN").count(), 1, "{pem}");
-        assert_eq!(end_secs(&pem), Some(1_800_000_000 + LIFETIME_SECS));
-        assert_eq!(end_secs("no root"), None);
+        assert_eq!(expiry_secs(&pem), Some(1_800_000_000 + LIFETIME_SECS));
+        assert_eq!(expiry_secs("no root"), None);
         assert_eq!(key_digest(&pem), Some(key.public_key().digest()));
         assert_eq!((key_digest("no root"), key_digest(&pem.repeat(2))), (None, None));
         let Issuer { subject, key: public } = issuer(&pem).unwrap();

@@ -49,7 +49,7 @@ pub struct Rotation {
     pub from: Generation,
     /// The root that signs after the rotation.
     pub to: Generation,
-    pub manner: RotationMode,
+    pub mode: RotationMode,
     pub phase: Phase,
     /// When the phase began, in seconds since the Unix epoch.
     pub since_secs: u64,
@@ -179,15 +179,16 @@ impl Rotation {
     pub fn begin(
         running: Option<&Self>,
         id: u64,
-        (from, last_used): (Generation, Generation),
-        manner: RotationMode,
+        from: Generation,
+        last_used: Generation,
+        mode: RotationMode,
         now_secs: u64,
     ) -> Result<Self, BeginError> {
         if let Some(running) = running {
             return Err(BeginError::Running { to: running.to });
         }
         let to = last_used.0.checked_add(1).map(Generation).ok_or(BeginError::Exhausted)?;
-        Ok(Self { id, from, to, manner, phase: Phase::Prepared, since_secs: now_secs })
+        Ok(Self { id, from, to, mode, phase: Phase::Prepared, since_secs: now_secs })
     }
 
     /// Returns the root that currently signs certificates.
@@ -216,7 +217,7 @@ impl Rotation {
     /// Returns the root, if any, whose cross certificate accompanies the certificates issued by
     /// `generation`.
     pub fn cross_signer(&self, generation: Generation) -> Option<Generation> {
-        match self.manner {
+        match self.mode {
             RotationMode::Compromised => None,
             RotationMode::Careful => (generation == self.to).then_some(self.from),
             RotationMode::Reversed if generation == self.to => Some(self.from),
@@ -256,7 +257,7 @@ impl Rotation {
             return Err(AbortError::Other);
         }
         let since_secs = now_secs.max(self.since_secs);
-        match (self.manner, self.phase) {
+        match (self.mode, self.phase) {
             (RotationMode::Reversed, _) | (_, Phase::Withdrawing) => {
                 Err(AbortError::AlreadyAborted)
             }
@@ -266,8 +267,8 @@ impl Rotation {
                 Ok(Some(Self { id: new_id, phase: Phase::Withdrawing, since_secs, ..*self }))
             }
             (RotationMode::Careful, Phase::Reissuing) => {
-                let (from, to, manner) = (self.to, self.from, RotationMode::Reversed);
-                Ok(Some(Self { id: new_id, from, to, manner, phase: self.phase, since_secs }))
+                let (from, to, mode) = (self.to, self.from, RotationMode::Reversed);
+                Ok(Some(Self { id: new_id, from, to, mode, phase: self.phase, since_secs }))
             }
             (RotationMode::Careful, Phase::Retiring) => Err(AbortError::TooLate),
         }
@@ -342,7 +343,7 @@ impl Rotation {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Reissuing => None,
             Phase::Retiring => {
-                let is_denied = self.manner != RotationMode::Careful;
+                let is_denied = self.mode != RotationMode::Careful;
                 Some(Finish { signer: self.to, dropped: self.from, is_denied })
             }
             Phase::Withdrawing => {
@@ -352,7 +353,7 @@ impl Rotation {
     }
 
     fn has_timed_out(&self, now_secs: u64) -> bool {
-        let timeout_secs = match (self.manner, self.phase) {
+        let timeout_secs = match (self.mode, self.phase) {
             (RotationMode::Compromised, _) => COMPROMISED_TIMEOUT_SECS,
             // Nodes that miss this timeout can still verify new certificates through the cross
             // certificate.
@@ -374,7 +375,7 @@ impl Rotation {
             node.asked_secs.is_some_and(|at| now_secs.saturating_sub(at) < RENEW_RETRY_SECS)
         };
         let (asked, mut next): (Vec<_>, Vec<_>) = left.partition(|(_, node)| is_asked(node));
-        let is_compromised = self.manner == RotationMode::Compromised;
+        let is_compromised = self.mode == RotationMode::Compromised;
         if !is_compromised
             && (!asked.is_empty() || next.iter().any(|(_, one)| one.rank != RenewalRank::Leader))
         {

@@ -28,9 +28,9 @@ words! {
     Availability { Active: "active", Pause: "pause", Drain: "drain" }
     NodeState { Unknown: "unknown", Down: "down", Ready: "ready", Disconnected: "disconnected" }
     Reachability { Unknown: "unknown", Unreachable: "unreachable", Reachable: "reachable" }
-    TokenStanding { Good: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" }
+    TokenStatus { Valid: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" }
     CertificateKind {
-        Unread: "unknown", Authority: "root", Cross: "cross", Worker: "worker", Manager: "manager"
+        Unknown: "unknown", Authority: "root", Cross: "cross", Worker: "worker", Manager: "manager"
     }
 }
 

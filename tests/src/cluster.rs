@@ -59,7 +59,7 @@ pub fn add_worker(node: &Node, manager: &Node) -> String {
 
 /// Returns whether a node is a worker that has a session with the managers.
 pub fn has_session(node: &Node) -> bool {
-    status(node).is_some_and(|status| !text(&status, "SessionThrough").is_empty())
+    status(node).is_some_and(|status| !text(&status, "ConnectedManager").is_empty())
 }
 
 /// Waits until a manager accepts a write.

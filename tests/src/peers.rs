@@ -41,9 +41,9 @@ pub struct VoteRequest {
     #[prost(message, optional, tag = "2")]
     pub last: Option<LogId>,
     #[prost(bool, tag = "3")]
-    pub is_rehearsal: bool,
+    pub is_pre_vote: bool,
     #[prost(bool, tag = "4")]
-    pub is_hand_over: bool,
+    pub is_leadership_transfer: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -114,12 +114,12 @@ fn local_status(daemon: &Daemon) -> ProbeState {
         Err(_) => return ProbeState::NoCluster,
     };
     let standing = manager.consensus().raft_status();
-    let disk_hangs_ms = match manager.consensus().disk().state() {
+    let disk_stalled_ms = match manager.consensus().disk().state() {
         DiskState::Responsive => None,
         DiskState::Hangs { since } => u64::try_from(since.elapsed().as_millis()).ok(),
     };
     let has_leader = standing.leader.is_some() && !standing.has_lost_quorum();
-    ProbeState::Manager(ServingFacts { disk_hangs_ms, has_leader, is_caught_up: false })
+    ProbeState::Manager(ServingFacts { disk_stalled_ms, has_leader, is_caught_up: false })
 }
 
 /// Refines the status by checking whether a linearizable read succeeds.

@@ -380,7 +380,7 @@ impl Daemon {
             // If the sender was dropped, the daemon is gone.
             stopped.wait_for(|stop| *stop).await.ok();
         });
-        let serving = (self.config.serve_nodes)(port, (tls, rpc_handler), daemon, stopped);
+        let serving = (self.config.serve_nodes)(port, tls, rpc_handler, daemon, stopped);
         let serving = async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the node port server failed");

@@ -192,6 +192,8 @@ pub(crate) struct InviteArgs {
     /// Only display the login line
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
     /// Name of the person's identity in this cluster
     #[arg(value_name = "NAME", value_parser = SubjectName::parse)]
     pub(crate) name: SubjectName,

@@ -91,6 +91,8 @@ pub(crate) struct SaveBackupArgs {
     /// Back up this manager's local copy, which needs no quorum
     #[arg(long)]
     pub(crate) stale: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
     /// Output file (must not exist), or '-' for standard output
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,

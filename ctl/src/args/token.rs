@@ -63,4 +63,6 @@ pub(crate) struct CreateTokenArgs {
     /// Only display the token
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }

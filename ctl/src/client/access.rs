@@ -52,7 +52,7 @@ impl Client {
     ) -> Result<(Vec<RightHolder>, bool), CallError> {
         let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
         let answer = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
-        Ok((answer.holders, answer.is_cut))
+        Ok((answer.holders, answer.is_truncated))
     }
 
     /// Lists all identities and groups that the caller can see.

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 
 use coffer_proto::v1::nodes_client::NodesClient;
 use coffer_proto::v1::{
-    self, InitResponse, JoinResponse, JoinTokensResponse, Node, ReenrollNodeResponse, RemainsFound,
-    UpdateNodeRequest,
+    self, InitResponse, JoinResponse, JoinTokensResponse, Node, RecoverableState,
+    ReenrollNodeResponse, UpdateNodeRequest,
 };
 
 use super::{CallError, Channel, Client, require};
@@ -34,11 +34,11 @@ impl Client {
 
     /// Does a dry run of `--force-new-cluster`. Returns how recent this manager's data is, and
     /// whether each of the other managers is reachable.
-    pub(crate) async fn preview_force_new_cluster(&self) -> Result<RemainsFound, CallError> {
-        let request = v1::InitRequest { only_ask: true, ..v1::InitRequest::default() };
+    pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
+        let request = v1::InitRequest { dry_run: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
         let answer = self.request_within(JOIN_DEADLINE, swarm.init(request)).await?;
-        Ok(answer.found.unwrap_or_default())
+        Ok(answer.recoverable.unwrap_or_default())
     }
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {

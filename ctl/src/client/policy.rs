@@ -17,11 +17,11 @@ impl Client {
         &self,
         role: Role,
         names: &Names,
-        lasts_secs: u64,
+        duration_secs: u64,
         reason: String,
     ) -> Result<(AccessRequest, Vec<String>), CallError> {
         let (role, names) = (role.to_string(), names.to_string());
-        let request = v1::CreateAccessRequest { role, names, lasts_secs, reason };
+        let request = v1::CreateAccessRequest { role, names, duration_secs, reason };
         let answer =
             self.request(RequestsClient::new(self.channel.clone()).create(request)).await?;
         let made = answer.request.ok_or_else(|| invalid_response("the request is missing"))?;

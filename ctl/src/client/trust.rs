@@ -3,7 +3,7 @@
 use coffer_proto::v1;
 
 use super::{CallError, Client};
-pub(crate) use coffer_proto::v1::add_login_request::Way as NewLoginMethod;
+pub(crate) use coffer_proto::v1::add_login_request::Method as NewLoginMethod;
 pub(crate) use coffer_proto::v1::{
     AccessToken, AddLoginRequest as NewLogin, AddLoginResponse as AddedLogin, Issuer, ListedIssuer,
 };

@@ -11,6 +11,7 @@ mod roles;
 mod trust;
 pub(crate) mod whoami;
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{Kind, Names, Verb};
@@ -74,7 +75,7 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
 }
 
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
-    let InviteArgs { role, names, end, addr, yes, quiet, name } = args;
+    let InviteArgs { role, names, end, addr, yes, quiet, format, name } = args;
     let needs_confirmation =
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
     let until = end.resolve(clock::now_ns()).unwrap_or(0);
@@ -89,6 +90,11 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let (line, open_until) =
         client.invite(&name, binding.clone(), addr.unwrap_or_default()).await?;
+    if format.is_json() {
+        let expiry = human::rfc3339(open_until);
+        let fields = [("URL", line.as_str()), ("ExpiresAt", expiry.as_str())];
+        return Ok(out::json(&BTreeMap::from(fields))?);
+    }
     if quiet {
         return Ok(out::line(line)?);
     }

@@ -7,8 +7,10 @@ mod verify;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, IsTerminal as _};
 use std::path::{Path, PathBuf};
+
+use coffer_core::limits::PAGE_DEFAULT;
 
 use crate::args::{AuditArgs, AuditCommand, QueryArgs};
 use crate::client::Client;
@@ -130,6 +132,8 @@ async fn show(
     // (`--since` or a cursor). In that case, it ends after that many records.
     let is_endless =
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
+    let has_default_limit =
+        !query.follow && query.limit == 0 && query.since.is_none() && query.after.is_none();
     let mut answers = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {
         record::header(Page::for_stdout()).print()?;
@@ -159,6 +163,13 @@ async fn show(
     if warn_at == Some(count) {
         out::error_line(format_args!(
             "only {count} records are shown, and there may be more; omit -n to see them all"
+        ));
+    }
+    // The default limit is documented, so scripts do not need a reminder.
+    let may_have_more = usize::try_from(count).is_ok_and(|count| count >= PAGE_DEFAULT);
+    if has_default_limit && may_have_more && io::stderr().is_terminal() {
+        out::error_line(format_args!(
+            "Showing the last {count} records. Use --since or -n to see more."
         ));
     }
     if is_endless { Err(AuditError::Ended.into()) } else { shown }

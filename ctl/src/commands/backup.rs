@@ -50,7 +50,7 @@ pub(crate) enum BackupError {
     Empty { file: String },
     #[error("{file} is not text")]
     NotText { file: String },
-    #[error("the passphrase is missing: pass --passphrase-file, or run this in a terminal")]
+    #[error("the passphrase is missing: pass --passphrase-file, or run this in a terminal. To use a key instead, pass --recipient to save a backup or --identity to read one")]
     NoPassphrase,
     #[error("cannot read both the backup and its key from standard input")]
     StdinTwice,
@@ -86,7 +86,11 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     }
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
-    let text = format!("{}Written     {length} bytes to {name}", lines(&header));
+    let text = if args.format.is_json() {
+        document(&header).trim_end().to_owned()
+    } else {
+        format!("{}Written     {length} bytes to {name}", lines(&header))
+    };
     if is_stdout {
         out::error_line(text);
         return Ok(());

@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
     shown("Node", "NODE"),
     shown("Expires", "EXPIRES"),
     shown("Serial", "SERIAL"),
-    hidden("Begins", "BEGINS"),
+    hidden("ValidFrom", "VALID FROM"),
     hidden("Digest", "DIGEST"),
     hidden("Key", "KEY"),
     hidden("Chain", "CHAIN"),
@@ -70,7 +70,7 @@ async fn list(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
 
 fn row(certificate: Certificate) -> Row {
     let [issued, begins, ends] =
-        [certificate.issued_at, certificate.begins_at, certificate.ends_at].map(human::rfc3339);
+        [certificate.issued_at, certificate.valid_from, certificate.expires_at].map(human::rfc3339);
     let cells = vec![
         certificate.number.to_string(),
         issued,

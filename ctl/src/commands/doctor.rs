@@ -116,7 +116,7 @@ fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
 fn document(findings: &[Finding]) -> String {
     let all: Vec<_> = findings
         .iter()
-        .map(|one| json!({ "What": one.what, "Grade": one.grade.word(), "Found": one.found, "Cure": one.hint }))
+        .map(|one| json!({ "Check": one.what, "Grade": one.grade.word(), "Message": one.found, "Hint": one.hint }))
         .collect();
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     format!("{}\n", json!({ "Healthy": !is_bad, "Findings": all }))

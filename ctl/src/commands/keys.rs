@@ -3,12 +3,14 @@
 //! The key's epoch is not shown. Epochs increase by random steps, so users would misread one as the
 //! number of rotations.
 
+use coffer_core::limits::MANAGER_SILENT_MS;
 use coffer_proto::v1::KeyStatus;
 
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
+use crate::page::{Page, Tone};
 use crate::progress::ProgressLine;
 use crate::signals::Signals;
 
@@ -38,7 +40,24 @@ async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
         progress.advance(total - status.values_left, total);
         status = changes.changed().await?;
     }
-    Ok(out::line(describe(&status))?)
+    drop(progress);
+    out::line(describe(&status))?;
+    warn_of_unreachable_managers(client).await
+}
+
+/// Names the managers that cannot have destroyed their old keys yet.
+async fn warn_of_unreachable_managers(client: &Client) -> Result<(), Failure> {
+    let mut page = Page::for_stdout();
+    let mut managers = client.status().await?.managers;
+    managers.retain(|manager| manager.silent_ms.is_some_and(|ms| ms >= MANAGER_SILENT_MS));
+    for manager in managers {
+        let text = format!(
+            "Manager {} ({}) is unreachable. Its disk keeps the old keys until it reconnects.",
+            manager.node_id, manager.hostname
+        );
+        page.entry(Tone::Warning, "", &text);
+    }
+    Ok(page.print()?)
 }
 
 fn is_finished(status: &KeyStatus) -> bool {
@@ -47,7 +66,7 @@ fn is_finished(status: &KeyStatus) -> bool {
 
 fn describe(status: &KeyStatus) -> String {
     if is_finished(status) {
-        "All values are encrypted with the new data key; the old keys are destroyed.".to_owned()
+        "All values now use the new data key. Connected managers destroy the old keys.".to_owned()
     } else {
         format!("re-encrypting values with the new data key: {} left", status.values_left)
     }

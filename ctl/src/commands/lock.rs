@@ -1,10 +1,12 @@
 //! `coffer swarm update --autolock`, `unlock-key` and `unlock`.
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
 
 use coffer_proto::v1::AwaitLockResponse;
 use zeroize::Zeroizing;
 
+use crate::args::JsonArgs;
 use crate::client::{CallError, Client, PendingKey, RejectionKind, UnlockKeys};
 use crate::exit::Failure;
 use crate::host::{Host, ReadConsistency};
@@ -17,7 +19,7 @@ const KEY_BYTES_MAX: usize = 1_024;
 const MAY_BE_OLD: &str = "The managers have no quorum, so this is the last key known to this manager. It may be stale if the key was rotated while this manager was offline.";
 
 const STILL_PENDING: &str = "This is the active key. A new key is pending: run \
-                             'coffer swarm unlock-key' without --quiet to show and activate it.";
+                             'coffer swarm unlock-key' without flags to show and activate it.";
 const WAS_PENDING: &str = "This key was pending because an earlier command did not finish. \
                            It is now active.";
 const MAY_BE_PENDING: &str = "The new unlock key may not be active. Keep it and any previous key \
@@ -88,7 +90,7 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
     let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
-            "This manager's disk is locked, and its log, snapshot and node key have been replaced. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'.",
+            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'.",
         );
         if old_audit {
             out::error_line(
@@ -107,12 +109,15 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
 }
 
 /// Shows the unlock key, and activates it if it is pending.
-pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result<(), Failure> {
+pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool, format: JsonArgs) -> Result<(), Failure> {
+    let quiet = quiet || format.is_json();
     let client = Client::connect(host).await?;
     let UnlockKeys { active, pending } =
         if rotate { client.unlock_keys(true).await? } else { known_keys(host, &client).await? };
     let print = |preface: &str, key: &str| {
-        if quiet {
+        if format.is_json() {
+            out::json(&BTreeMap::from([("UnlockKey", key)]))
+        } else if quiet {
             out::line(key)
         } else {
             out::line(format_args!("{preface}{}", unlock_text(key)))

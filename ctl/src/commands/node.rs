@@ -117,7 +117,7 @@ fn document(node: &Node) -> Value {
     let engine = &mut document["Description"]["Engine"];
     engine["IsDockerEngine"] = node.is_engine.into();
     engine["RunsImages"] = (node.runs_images || node.is_engine).into();
-    document["CertificateEnd"] = node.certificate_end.into();
+    document["CertificateExpiry"] = node.certificate_expiry.into();
     document["Confirmed"] = (!node.unconfirmed).into();
     document["RenewalPending"] = node.renewal_pending.into();
     document

@@ -209,7 +209,7 @@ fn signer(status: &RootStatusResponse) -> Option<String> {
 /// keys may need to be rotated.
 fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    for node in status.away.iter().map(progress::node_name) {
+    for node in status.down_managers.iter().map(progress::node_name) {
         lines.push(format!(
             "Manager {node} is down: its disk may still contain the old root key until it reconnects."
         ));
@@ -243,8 +243,8 @@ mod tests {
 
     #[test]
     fn advice_lists_remaining_copies_of_old_key() {
-        let away = vec![node("n4", "host")];
-        let status = RootStatusResponse { away, ..RootStatusResponse::default() };
+        let down_managers = vec![node("n4", "host")];
+        let status = RootStatusResponse { down_managers, ..RootStatusResponse::default() };
         let rendered = advice(&status, true).join("\n");
         for part in ["Manager n4 (host) is down", "Earlier backups", "rotate-keys"] {
             assert!(rendered.contains(part), "{rendered}");

@@ -48,8 +48,8 @@ fn is_healthy(status: &StatusResponse) -> bool {
 /// Returns the warnings to show. The daemon provides them, except for a locked manager or a
 /// disconnected worker, whose warnings are generated here.
 pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
-    let urgent = |text: &str, cure: &str| {
-        vec![Warning { text: text.to_owned(), cure: cure.to_owned(), urgent: true }]
+    let urgent = |text: &str, hint: &str| {
+        vec![Warning { text: text.to_owned(), hint: hint.to_owned(), urgent: true }]
     };
     if status.locked {
         return urgent(
@@ -74,24 +74,24 @@ fn document(status: &StatusResponse) -> String {
             json!({
                 "NodeID": one.node_id, "Hostname": one.hostname, "Addr": one.addr,
                 "Leader": one.leader, "Voter": one.voter, "Matched": one.matched,
-                "SilentMs": one.silent_ms, "CertificateEnd": one.certificate_end,
-                "Behind": behind(one, status), "ClockAheadMs": one.clock_ahead_ms,
-                "ClockWithinMs": one.clock_within_ms,
+                "SilentMs": one.silent_ms, "CertificateExpiry": one.certificate_expiry,
+                "Lag": behind(one, status), "ClockAheadMs": one.clock_ahead_ms,
+                "ClockUncertaintyMs": one.clock_uncertainty_ms,
             })
         })
         .collect();
     let warnings: Vec<_> = all_warnings(status)
         .iter()
-        .map(|one| json!({ "Text": one.text, "Cure": one.cure, "Urgent": one.urgent }))
+        .map(|one| json!({ "Text": one.text, "Hint": one.hint, "Urgent": one.urgent }))
         .collect();
     let healthy = is_healthy(status);
     let one = status.backups.clone().unwrap_or_default();
     let backups = json!({
-        "EverySecs": one.every_secs, "Keep": one.keep, "Dir": one.dir, "Recipients": one.recipients,
+        "IntervalSecs": one.every_secs, "Keep": one.keep, "Dir": one.dir, "Recipients": one.recipients,
         "LastVerifiedAt": one.verified_at, "LastVerifiedNodeID": one.verified_node_id,
         "LastVerifiedIndex": one.verified_index, "LastVerifiedBytes": one.verified_bytes,
         "FailedAt": one.failed_at, "FailedNodeID": one.failed_node_id, "Failure": one.failure,
-        "FailedInARow": one.failed_in_a_row,
+        "ConsecutiveFailures": one.consecutive_failures,
     });
     let controllers: Vec<_> = status
         .controllers
@@ -115,11 +115,11 @@ fn document(status: &StatusResponse) -> String {
         "AppliedIndex": status.applied, "LastIndex": status.last,
         "SnapshotIndex": status.snapshot, "Managers": managers, "Warnings": warnings,
         "DiskFree": status.disk_free, "DiskReserve": status.disk_reserve,
-        "DiskHangsMs": status.disk_hangs_ms, "Backups": backups, "FeatureLevel": status.level, "MemoryUsed": status.memory_used,
-        "MemoryBudget": status.memory_budget, "CertificateEnd": status.certificate_end,
-        "RootEnd": status.root_end, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
+        "DiskStalledMs": status.disk_stalled_ms, "Backups": backups, "FeatureLevel": status.level, "MemoryUsed": status.memory_used,
+        "MemoryBudget": status.memory_budget, "CertificateExpiry": status.certificate_expiry,
+        "RootExpiry": status.root_expiry, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
         "Locked": status.locked, "Autolock": status.autolock, "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
-        "SessionThrough": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
+        "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
         "Settings": settings,
     });
     format!("{whole}\n")
@@ -141,7 +141,7 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
         let (mark, tone) = if warning.urgent { ("!! ", Tone::Bad) } else { ("!  ", Tone::Warning) };
         page.line(Tone::Plain, "");
         page.entry(tone, mark, &warning.text);
-        page.entry(Tone::Plain, "   ", &warning.cure);
+        page.entry(Tone::Plain, "   ", &warning.hint);
     }
     if warnings.is_empty() {
         page.line(Tone::Plain, "");
@@ -158,7 +158,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             format!("cofferd {} is waiting for the unlock key", status.version),
         )];
     }
-    let certificate = expiry("node certificate", status.certificate_end, now);
+    let certificate = expiry("node certificate", status.certificate_expiry, now);
     if let Some(worker) = &status.worker {
         let manager = if worker.manager_addr.is_empty() { "none" } else { &worker.manager_addr };
         return vec![
@@ -182,7 +182,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
         ("Contents", contents),
         ("Backups", backups_text(&status.backups.clone().unwrap_or_default(), now)),
         ("Storage", format!("{used} of {budget} MiB of memory used, {free} MiB free on disk")),
-        ("TLS", format!("{certificate}, {}", expiry("root CA", status.root_end, now))),
+        ("TLS", format!("{certificate}, {}", expiry("root CA", status.root_expiry, now))),
         (
             "Raft",
             format!("term {term}, {applied} of {last} entries applied, snapshot at {snapshot}"),
@@ -266,7 +266,7 @@ fn row(one: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
         or_dash(behind(one, status).map(|behind| behind.to_string())),
         or_dash(one.silent_ms.map(|silent| format!("{silent} ms"))),
         clock_of(one, status),
-        time_left(one.certificate_end, now),
+        time_left(one.certificate_expiry, now),
     ]
 }
 
@@ -328,9 +328,9 @@ mod tests {
             voter: true,
             matched: Some(90),
             silent_ms: Some(7),
-            certificate_end: 10 * DAY_SECS,
+            certificate_expiry: 10 * DAY_SECS,
             clock_ahead_ms: Some(-12),
-            clock_within_ms: 1,
+            clock_uncertainty_ms: 1,
         };
         StatusResponse {
             cluster_id: "C".to_owned(),
@@ -346,7 +346,7 @@ mod tests {
             disk_free: 5 << 20,
             memory_used: 1 << 20,
             memory_budget: 8 << 20,
-            certificate_end: 10 * DAY_SECS,
+            certificate_expiry: 10 * DAY_SECS,
             key_epoch: 2,
             secrets: 4,
             configs: 3,
@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn screen_shows_certificate_expiry() {
         let mut status = status(vec![]);
-        status.root_end = 30 * DAY_SECS;
+        status.root_expiry = 30 * DAY_SECS;
         let ends = "certificate expires in 9 days, root CA expires in 29 days";
         let text = screen(&status, DAY_SECS);
         assert!(text.contains(ends), "{text}");
@@ -421,7 +421,8 @@ mod tests {
     #[test]
     fn new_manager_shows_no_object_counts() {
         let mut status = status(vec![]);
-        (status.nodes, status.managers[0].certificate_end, status.root_end) = (0, 0, DAY_SECS);
+        (status.nodes, status.managers[0].certificate_expiry, status.root_expiry) =
+            (0, 0, DAY_SECS);
         let text = screen(&status, 0);
         assert!(text.contains("Contents  not known yet") && !text.contains("0 nodes"), "{text}");
         assert!(!text.contains("expired\n"), "{text}");
@@ -468,8 +469,8 @@ mod tests {
 
     #[test]
     fn warnings_are_shown_with_hints() {
-        let (text, cure) = ("it burns".to_owned(), "put it out".to_owned());
-        let text = screen(&status(vec![Warning { text, cure, urgent: true }]), 0);
+        let (text, hint) = ("it burns".to_owned(), "put it out".to_owned());
+        let text = screen(&status(vec![Warning { text, hint, urgent: true }]), 0);
         assert!(text.ends_with("\n!! it burns\n   put it out\n"), "{text}");
         assert!(!text.contains("Healthy"), "{text}");
     }

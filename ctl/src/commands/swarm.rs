@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Read};
 
-use coffer_proto::v1::{Availability, InitResponse, ManagerAsked, NodeRole, RemainsFound};
+use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
 use serde_json::json;
 
 use crate::args::{ExternalCa, JoinArgs, JsonArgs, SwarmSettingsArgs, UpdateSwarmArgs};
@@ -107,8 +107,8 @@ pub(crate) async fn force_new_cluster(host: &Host, is_confirmed: bool) -> Result
     Ok(out::line(init_text(&made))?)
 }
 
-fn recovery_summary(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) -> String {
-    let others: Vec<_> = remains.asked.iter().map(manager_line).collect();
+fn recovery_summary(status: &StatusResponse, remains: &RecoverableState, now_ns: i64) -> String {
+    let others: Vec<_> = remains.probed.iter().map(manager_line).collect();
     format!(
         "This manager has the data of cluster {} up to log entry {} (term {}), last changed {}. It contains {}.\nAny later writes acknowledged by other managers will be lost.\nThese managers will be permanently fenced off and must rejoin as new nodes:\n{}",
         status.cluster_id,
@@ -120,11 +120,13 @@ fn recovery_summary(status: &StatusResponse, remains: &RemainsFound, now_ns: i64
     )
 }
 
-fn manager_line(one: &ManagerAsked) -> String {
+fn manager_line(one: &ProbedManager) -> String {
     let answer = match one {
-        ManagerAsked { answers: false, .. } => "unreachable",
-        ManagerAsked { is_stranger: true, .. } => "reachable, but has an unknown key and no leader",
-        ManagerAsked { .. } => "reachable, but also has no leader",
+        ProbedManager { is_reachable: false, .. } => "unreachable",
+        ProbedManager { has_unknown_key: true, .. } => {
+            "reachable, but has an unknown key and no leader"
+        }
+        ProbedManager { .. } => "reachable, but also has no leader",
     };
     let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
     format!("  {name}  {}  {answer}", one.addr)

@@ -2,6 +2,7 @@
 //! alongside the default worker and manager tokens.
 
 use coffer_proto::v1::Token;
+use serde::Serialize;
 
 use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
 use crate::client::{Client, Labels};
@@ -21,6 +22,17 @@ const COLUMNS: &[Column] = &[
     shown("Created", "CREATED"),
 ];
 
+/// The JSON output of `create`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CreatedToken<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    token: &'a str,
+    addr: &'a str,
+    expires_at: Option<String>,
+}
+
 /// Runs a `join-token` subcommand.
 pub(crate) async fn run(host: &Host, command: TokenCommand) -> Result<(), Failure> {
     match command {
@@ -31,16 +43,25 @@ pub(crate) async fn run(host: &Host, command: TokenCommand) -> Result<(), Failur
 }
 
 async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
-    let CreateTokenArgs { role, ttl, uses, quiet } = args;
+    let CreateTokenArgs { role, ttl, uses, quiet, format } = args;
     let role = parse_role(&role)?;
     let ttl_secs = (ttl > 0).then_some(ttl);
     let client = Client::connect(host).await?;
     let made = client.create_token(role, ttl_secs, uses.map(Into::into)).await?;
+    let listed = made.listed.unwrap_or_default();
+    if format.is_json() {
+        return Ok(out::json(&CreatedToken {
+            id: &listed.id,
+            token: &made.token,
+            addr: &made.advertise_addr,
+            expires_at: listed.expires_at.map(human::rfc3339),
+        })?);
+    }
     if quiet {
         return Ok(out::line(&made.token)?);
     }
     out::line(join_text(role, &made.token, &made.advertise_addr))?;
-    Ok(out::line(limits_text(&made.listed.unwrap_or_default()))?)
+    Ok(out::line(limits_text(&listed))?)
 }
 
 /// Describes a new token's limits and how to revoke it.
@@ -51,7 +72,7 @@ fn limits_text(token: &Token) -> String {
         Some(1) => "one node".to_owned(),
         Some(uses) => format!("{uses} nodes"),
     };
-    let end = match token.ends_at {
+    let end = match token.expires_at {
         None => "until it is revoked".to_owned(),
         Some(end) => {
             let lives_ns = end.saturating_sub(token.created_at);
@@ -78,14 +99,14 @@ fn row(token: Token, now_ns: i64) -> Row {
         Some(max) => format!("{}/{max}", token.uses),
     };
     let [expires, created] = times(&token, now_ns);
-    let (role, standing) = (token.role().word().to_owned(), token.standing().word().to_owned());
-    let cells = vec![token.id, role, standing, uses, expires, created];
+    let (role, status) = (token.role().word().to_owned(), token.status().word().to_owned());
+    let cells = vec![token.id, role, status, uses, expires, created];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
 /// Formats a token's expiry and creation times.
 fn times(token: &Token, now_ns: i64) -> [String; 2] {
-    let expires = match token.ends_at {
+    let expires = match token.expires_at {
         None => "never".to_owned(),
         Some(end) if end <= now_ns => human::age(now_ns, end),
         Some(end) => format!("in {}", human::duration(end.saturating_sub(now_ns)).to_lowercase()),
@@ -100,38 +121,38 @@ async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use coffer_proto::v1::{NodeRole, TokenStanding};
+    use coffer_proto::v1::{NodeRole, TokenStatus};
 
     use super::*;
 
-    fn token(ends_at: Option<i64>, uses_max: Option<u32>) -> Token {
-        let (role, standing) = (NodeRole::Manager.into(), TokenStanding::Good.into());
+    fn token(expires_at: Option<i64>, uses_max: Option<u32>) -> Token {
+        let (role, status) = (NodeRole::Manager.into(), TokenStatus::Valid.into());
         let (id, created_at, uses) = ("t".into(), 0, 1);
-        Token { id, role, standing, created_at, ends_at, uses, uses_max }
+        Token { id, role, status, created_at, expires_at, uses, uses_max }
     }
 
     const HOUR: i64 = 3_600_000_000_000;
 
     #[test]
     fn new_token_output_shows_limits() {
-        for (ends_at, uses_max, text) in [
+        for (expires_at, uses_max, text) in [
             (None, None, "any number of nodes until it is revoked.\n"),
             (Some(6 * HOUR), Some(1), "one node for 6 hours.\n"),
             (Some(30_000_000_000), Some(3), "3 nodes for 30 seconds.\n"),
         ] {
-            let rendered = limits_text(&token(ends_at, uses_max));
+            let rendered = limits_text(&token(expires_at, uses_max));
             assert!(rendered.contains(text) && rendered.ends_with("revoke t'."), "{rendered}");
         }
     }
 
     #[test]
     fn list_shows_uses_and_expiry() {
-        for (ends_at, uses_max, uses, expires) in [
+        for (expires_at, uses_max, uses, expires) in [
             (None, None, "1", "never"),
             (Some(7 * HOUR), Some(2), "1/2", "in 6 hours"),
             (Some(HOUR), Some(2), "1/2", "Less than a second ago"),
         ] {
-            let row = row(token(ends_at, uses_max), HOUR);
+            let row = row(token(expires_at, uses_max), HOUR);
             let cells = row.cells.iter().map(String::as_str).collect::<Vec<_>>();
             assert_eq!(cells, ["t", "manager", "good", uses, expires, "About an hour ago"]);
         }

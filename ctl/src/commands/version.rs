@@ -55,8 +55,12 @@ async fn server_version(choice: &HostSelection) -> Result<Component, String> {
             response.map_err(|error| error.to_string())
         }
         DaemonAddr::Context(_) => {
-            let status = client.status().await.map_err(|error| error.to_string())?;
-            Ok(Component { version: status.version })
+            // `Status` works without a quorum, but not every role may call it.
+            let version = match client.status().await {
+                Ok(status) => status.version,
+                Err(_) => client.who_am_i().await.map_err(|error| error.to_string())?.version,
+            };
+            Ok(Component { version })
         }
     }
 }

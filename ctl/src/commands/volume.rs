@@ -88,6 +88,13 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     service::grant_files(&client, Arc::make_mut(&mut spec.task), [secrets, configs]).await?;
     let id = client.create_service(&spec).await?;
     out::line(&name)?;
+    if !constraints.is_empty() && client.inspect_service(&id).await?.desired_tasks == 0 {
+        out::error_line(format_args!(
+            "warning: no node matches the constraints, so volume {name} is not available yet. To \
+             see a node's labels, run 'coffer node inspect --pretty NODE'."
+        ));
+        return Ok(());
+    }
     service::wait(&client, wait, &id).await?;
     if wait.quiet {
         return Ok(());

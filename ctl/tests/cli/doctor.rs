@@ -18,7 +18,7 @@ fn doctor(args: &[&str]) -> (Value, Option<i32>) {
 
 fn finding<'a>(said: &'a Value, what: &str) -> &'a Value {
     let all = said["Findings"].as_array().expect("Findings should be an array");
-    all.iter().find(|one| one["What"] == what).unwrap_or_else(|| panic!("{what}: {said}"))
+    all.iter().find(|one| one["Check"] == what).unwrap_or_else(|| panic!("{what}: {said}"))
 }
 
 #[test]
@@ -37,11 +37,11 @@ fn doctor_reports_findings_hints_and_exit_code() {
     for one in all {
         let is_fine = one["Grade"] == "fine";
         assert_eq!(
-            one["Cure"] == "",
+            one["Hint"] == "",
             is_fine,
             "expected a hint exactly when there is a problem: {one}"
         );
-        assert_ne!(one["Found"], "", "{one}");
+        assert_ne!(one["Message"], "", "{one}");
     }
     for what in
         ["kernel", "FUSE", "locked memory", "descriptors", "swap", "core dumps", "clock", "flush"]
@@ -62,7 +62,7 @@ fn doctor_reports_findings_hints_and_exit_code() {
     assert_eq!((code, &said["Healthy"]), (Some(1), &false.into()), "{said}");
     let state = finding(&said, "state");
     assert_eq!(state["Grade"], "bad");
-    assert_eq!(state["Cure"], format!("chmod 0700 {path}"));
+    assert_eq!(state["Hint"], format!("chmod 0700 {path}"));
     assert!(fs::read_dir(&state_dir).unwrap().next().is_none(), "doctor left files behind");
     fs::remove_dir_all(&folder).unwrap();
 }

@@ -177,7 +177,7 @@ impl Swarm for FakeService {
             worker_token: "SWMTKN-1-w".to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),
             index: 1,
-            found: None,
+            recoverable: None,
             pending_key: Some(pending(UNLOCK_KEY)),
         })
     }
@@ -275,7 +275,7 @@ impl Swarm for FakeService {
         let initialized = self.state().initialized;
         let warning = v1::Warning {
             text: "there is no leader".to_owned(),
-            cure: "start managers".to_owned(),
+            hint: "start managers".to_owned(),
             urgent: true,
         };
         answer(v1::StatusResponse {
@@ -405,7 +405,7 @@ impl Nodes for FakeService {
         };
         answer(v1::ReenrollNodeResponse {
             node_id: NODE.to_owned(),
-            returns_until: 0,
+            rejoin_deadline: 0,
             token,
             advertise_addr: "127.0.0.1:2377".to_owned(),
             index: 1,

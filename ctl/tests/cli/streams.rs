@@ -196,7 +196,7 @@ fn rotate_keys_waits_for_completion() {
     fake.state().keys = going.into_iter().chain([status(0, &[2])]).collect();
     let text = "re-encrypting values with the new data key: 1234 left\n\
                 re-encrypting values with the new data key: 0 left\n\
-                All values are encrypted with the new data key; the old keys are destroyed.\n";
+                All values now use the new data key. Connected managers destroy the old keys.\n";
     assert_eq!(fake.run(&["swarm", "rotate-keys"], b""), printed(text));
     assert_eq!(fake.state().key_rotations, 1);
 }

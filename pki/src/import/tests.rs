@@ -89,8 +89,8 @@ fn each_root_defect_has_a_specific_error() {
         }),
         ("no subject", |params| params.distinguished_name = DistinguishedName::new()),
         ("expires too soon: 31535999 s", |params| {
-            let end_secs = NOW + ROOT_LEFT_MIN_SECS - 1;
-            crate::profile::set_serial_and_validity(params, [9; SERIAL_BYTES], NOW, end_secs);
+            let expiry_secs = NOW + ROOT_LEFT_MIN_SECS - 1;
+            crate::profile::set_serial_and_validity(params, [9; SERIAL_BYTES], NOW, expiry_secs);
         }),
     ];
     for (text, change) in rows {

@@ -90,7 +90,8 @@ impl KeySet {
         &self,
         id: Option<&str>,
         algorithm: Algorithm,
-        (signed, signature): (&[u8], &[u8]),
+        signed: &[u8],
+        signature: &[u8],
     ) -> Result<(), JwtError> {
         let is_named = |own: Option<&str>| if id.is_some() { own == id } else { self.count() == 1 };
         let mut named = self.0.iter().filter(|(own, _)| is_named(own.as_deref()));

@@ -12,8 +12,8 @@ const OPTIONS: Options = Options { grace_secs: DAY, is_for_all: false };
 const OLD: Generation = Generation(1);
 const NEW: Generation = Generation(2);
 
-fn rotation(manner: RotationMode, phase: Phase) -> Rotation {
-    Rotation { id: 7, from: OLD, to: NEW, manner, phase, since_secs: NOW }
+fn rotation(mode: RotationMode, phase: Phase) -> Rotation {
+    Rotation { id: 7, from: OLD, to: NEW, mode, phase, since_secs: NOW }
 }
 
 fn node(rank: RenewalRank, issuer: Generation, turn: u32) -> NodeProgress {
@@ -49,16 +49,16 @@ fn each_phase_has_expected_signer_trust_and_ack() {
         assert!(rotation.trusts(rotation.signer()), "the signer should be trusted in {phase:?}");
         assert!(!rotation.trusts(Generation(3)));
     }
-    for (manner, old, new) in [
+    for (mode, old, new) in [
         (RotationMode::Careful, None, Some(OLD)),
         (RotationMode::Reversed, Some(NEW), Some(OLD)),
         (RotationMode::Compromised, None, None),
     ] {
-        let rotation = rotation(manner, Reissuing);
+        let rotation = rotation(mode, Reissuing);
         assert_eq!(
             (rotation.cross_signer(OLD), rotation.cross_signer(NEW)),
             (old, new),
-            "{manner:?}"
+            "{mode:?}"
         );
         assert_eq!(rotation.cross_signer(Generation(3)), None);
     }
@@ -85,7 +85,7 @@ fn phases_advance_in_order_and_stale_transitions_fail() {
 #[test]
 fn rotations_are_exclusive_and_never_reuse_generations() {
     let begin = |running: Option<&Rotation>, last| {
-        Rotation::begin(running, 9, (OLD, Generation(last)), RotationMode::Careful, NOW)
+        Rotation::begin(running, 9, OLD, Generation(last), RotationMode::Careful, NOW)
     };
     let begun = begin(None, 4).unwrap();
     assert_eq!((begun.from, begun.to, begun.phase), (OLD, Generation(5), Phase::Prepared));
@@ -102,7 +102,7 @@ fn abort_result_depends_on_mode_and_phase() {
         |phase| Ok(Some(Rotation { id: 8, since_secs, ..rotation(RotationMode::Careful, phase) }));
     let reversed = rotation(RotationMode::Reversed, Reissuing);
     let reversed = Rotation { id: 8, from: NEW, to: OLD, since_secs, ..reversed };
-    for (manner, phase, expected) in [
+    for (mode, phase, expected) in [
         (RotationMode::Careful, Prepared, Ok(None)),
         (RotationMode::Careful, Trusting, back(Withdrawing)),
         (RotationMode::Careful, Reissuing, Ok(Some(reversed))),
@@ -113,8 +113,8 @@ fn abort_result_depends_on_mode_and_phase() {
         (RotationMode::Compromised, Trusting, Err(AbortError::Compromised)),
         (RotationMode::Compromised, Retiring, Err(AbortError::Compromised)),
     ] {
-        let aborted = rotation(manner, phase).abort(7, 8, since_secs);
-        assert_eq!(aborted, expected, "{manner:?} {phase:?}");
+        let aborted = rotation(mode, phase).abort(7, 8, since_secs);
+        assert_eq!(aborted, expected, "{mode:?} {phase:?}");
     }
     assert_eq!(rotation(RotationMode::Careful, Trusting).abort(6, 8, NOW), Err(AbortError::Other));
 }
@@ -274,9 +274,16 @@ impl World {
         Self { nodes, rotation, steady, cross_signer, last_used, last_id, denied, now_secs }
     }
 
-    fn begin(&mut self, manner: RotationMode) {
-        let (of, id) = ((self.steady, self.last_used), self.last_id + 1);
-        let begun = Rotation::begin(self.rotation.as_ref(), id, of, manner, self.now_secs);
+    fn begin(&mut self, mode: RotationMode) {
+        let id = self.last_id + 1;
+        let begun = Rotation::begin(
+            self.rotation.as_ref(),
+            id,
+            self.steady,
+            self.last_used,
+            mode,
+            self.now_secs,
+        );
         if let Ok(rotation) = begun {
             (self.last_used, self.last_id) = (rotation.to, id);
             self.rotation = Some(rotation);

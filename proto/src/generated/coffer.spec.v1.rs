@@ -33,7 +33,7 @@ pub struct ServiceSpec {
     pub restart: ::core::option::Option<Restart>,
     #[prost(bool, tag = "12")]
     pub is_global: bool,
-    /// In the syntax that the user typed.
+    /// Placement constraints, stored as the user typed them.
     #[prost(string, repeated, tag = "13")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "14")]
@@ -53,7 +53,7 @@ pub struct ServiceSpec {
     /// Absent if there is no health check.
     #[prost(message, optional, tag = "19")]
     pub health: ::core::option::Option<Health>,
-    /// 0 shared, 1 strict, 2 memory.
+    /// The isolation mode for secret files: 0 shared, 1 strict, 2 memory.
     #[prost(uint32, tag = "20")]
     pub delivery: u32,
     /// Absent for a command that runs directly on the node. With an image, `command` holds the
@@ -372,7 +372,7 @@ pub struct Ulimit {
 pub struct UpdateStatus {
     #[prost(uint64, tag = "1")]
     pub since: u64,
-    /// 0 specification, 1 rollback, 2 values.
+    /// What caused the update: 0 a new spec, 1 a rollback, 2 a rotated secret or config.
     #[prost(uint32, tag = "2")]
     pub cause: u32,
     /// 0 in progress, 1 paused, 2 done.

@@ -28,7 +28,8 @@ pub mod entry {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Blank {}
-/// The voters (one set, or two while the set changes) and all members.
+/// A Raft membership, which lists the voters and all members. There are two voter sets during a
+/// membership change, and one otherwise.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Membership {
     #[prost(message, repeated, tag = "1")]
@@ -106,7 +107,7 @@ pub mod command {
         #[prost(message, tag = "26")]
         RenewNode(super::RenewNode),
         #[prost(message, tag = "27")]
-        PlaceManager(super::PlaceManager),
+        DescribeManager(super::DescribeManager),
         #[prost(message, tag = "28")]
         UpdateNode(super::UpdateNode),
         #[prost(message, tag = "29")]
@@ -120,12 +121,13 @@ pub mod command {
         #[prost(uint32, tag = "33")]
         DropEpochsBefore(u32),
         #[prost(string, tag = "34")]
-        StandAlone(::prost::alloc::string::String),
+        ForceNewCluster(::prost::alloc::string::String),
         #[prost(message, tag = "40")]
         SetAutolock(super::SetAutolock),
         #[prost(message, tag = "41")]
         RotateUnlockKey(super::Sealed),
-        /// The pending key of this version, sealed as the active one.
+        /// Activates the pending unlock key with this version. Carries the same key, re-encrypted for
+        /// storage as the active key.
         #[prost(message, tag = "140")]
         ActivateUnlockKey(super::VersionedUnlockKey),
         #[prost(message, tag = "42")]
@@ -133,7 +135,7 @@ pub mod command {
         #[prost(message, tag = "43")]
         SetBackups(super::SetBackups),
         #[prost(string, tag = "44")]
-        AskBackup(::prost::alloc::string::String),
+        RequestBackup(::prost::alloc::string::String),
         #[prost(message, tag = "45")]
         ReportBackup(super::ReportBackup),
         #[prost(message, tag = "46")]
@@ -145,7 +147,7 @@ pub mod command {
         #[prost(message, tag = "48")]
         Root(super::RootStep),
         #[prost(message, tag = "49")]
-        LetReturn(super::LetReturn),
+        AllowRejoin(super::AllowRejoin),
         #[prost(message, tag = "70")]
         UpdateService(super::UpdateService),
         #[prost(message, tag = "71")]
@@ -153,7 +155,7 @@ pub mod command {
         #[prost(message, tag = "85")]
         ConfirmNode(super::ConfirmNode),
         #[prost(message, tag = "86")]
-        EndFormerKeys(super::EndFormerKeys),
+        RetireOldKeys(super::RetireOldKeys),
         #[prost(message, tag = "90")]
         Access(super::AccessStep),
         #[prost(message, tag = "91")]
@@ -208,7 +210,7 @@ pub struct Actor {
     /// A note for the audit record, up to 255 bytes of printable ASCII.
     #[prost(string, tag = "51")]
     pub note: ::prost::alloc::string::String,
-    /// The user who logged in, for a local caller.
+    /// The login name of a local caller who used sudo or is a member of the "coffer" group.
     #[prost(string, tag = "52")]
     pub login_user: ::prost::alloc::string::String,
 }
@@ -538,7 +540,7 @@ pub mod task_change {
         #[prost(string, tag = "4")]
         Orphan(::prost::alloc::string::String),
         #[prost(message, tag = "5")]
-        Turn(super::TurnUpdate),
+        Turn(super::UpdateTransition),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -559,7 +561,7 @@ pub struct CreateTask {
     pub beside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TurnUpdate {
+pub struct UpdateTransition {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
     /// The log index at which the update started, or 0 if there is none.
@@ -600,7 +602,7 @@ pub struct TaskReport {
 pub struct HeldVersions {
     #[prost(message, repeated, tag = "1")]
     pub versions: ::prost::alloc::vec::Vec<Held>,
-    /// The last value change that the node had seen.
+    /// The log index of the latest secret or config change that the node had seen when it reported.
     #[prost(uint64, tag = "2")]
     pub seen: u64,
 }
@@ -718,7 +720,7 @@ pub struct AuditManager {
     /// The changes, reads and calls logs, in that order.
     #[prost(message, repeated, tag = "3")]
     pub chains: ::prost::alloc::vec::Vec<AuditChain>,
-    /// Not set in commands.
+    /// Set only in the stored state, not in commands.
     #[prost(uint64, tag = "4")]
     pub raft_id: u64,
     #[prost(uint64, tag = "5")]
@@ -736,7 +738,8 @@ pub struct AuditChain {
     pub digest: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "5")]
     pub broken_at: u64,
-    /// The number of an earlier head, and the digest now found at that position in the files.
+    /// The record number of a previously published chain head. The next field is the digest that the
+    /// audit files now have at that record.
     #[prost(uint64, tag = "6")]
     pub earlier: u64,
     #[prost(bytes = "vec", tag = "7")]
@@ -766,7 +769,7 @@ pub struct ApiRoot {
     pub key: ::core::option::Option<Sealed>,
     /// Set if a manager that had this key was removed or demoted.
     #[prost(bool, tag = "3")]
-    pub is_known_to_former: bool,
+    pub is_known_to_former_manager: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetApiRoot {
@@ -810,13 +813,13 @@ pub struct Identity {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Login {
-    #[prost(oneof = "login::Way", tags = "1, 2, 40")]
-    pub way: ::core::option::Option<login::Way>,
+    #[prost(oneof = "login::Method", tags = "1, 2, 40")]
+    pub method: ::core::option::Option<login::Method>,
 }
 /// Nested message and enum types in `Login`.
 pub mod login {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Way {
+    pub enum Method {
         /// The key's fingerprint.
         #[prost(bytes, tag = "1")]
         SshKey(::prost::alloc::vec::Vec<u8>),
@@ -882,7 +885,7 @@ pub struct Issuer {
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub url: ::prost::alloc::string::String,
-    /// A JWKS.
+    /// The issuer's signing keys, as a JSON Web Key Set.
     #[prost(string, optional, tag = "4")]
     pub keys: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "5")]
@@ -984,7 +987,8 @@ pub mod access_step {
 /// The steps from a policy file, which are applied atomically.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessBatch {
-    /// The batch is rejected unless this is still the policy's index.
+    /// The index of the last access change when the batch was planned. The batch is rejected if access
+    /// has changed since then.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(message, repeated, tag = "2")]
@@ -1024,7 +1028,7 @@ pub mod access_request_step {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Step {
         #[prost(message, tag = "2")]
-        Open(super::WantedRole),
+        Open(super::RequestedGrant),
         #[prost(message, tag = "3")]
         Close(super::Decision),
     }
@@ -1037,7 +1041,7 @@ pub struct AccessRequest {
     #[prost(string, tag = "2")]
     pub requester: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
-    pub wanted: ::core::option::Option<WantedRole>,
+    pub wanted: ::core::option::Option<RequestedGrant>,
     #[prost(uint64, tag = "4")]
     pub until: u64,
     /// Absent while the request is open.
@@ -1045,7 +1049,7 @@ pub struct AccessRequest {
     pub decision: ::core::option::Option<Decision>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WantedRole {
+pub struct RequestedGrant {
     #[prost(string, tag = "1")]
     pub subject: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1053,7 +1057,7 @@ pub struct WantedRole {
     #[prost(string, tag = "3")]
     pub names: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
-    pub lasts_secs: u64,
+    pub duration_secs: u64,
     #[prost(string, tag = "5")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -1129,7 +1133,7 @@ pub struct Roots {
     #[prost(uint64, optional, tag = "7")]
     pub lifetime_secs: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]
-    pub woke_secs: u64,
+    pub resumed_at_secs: u64,
     /// The URLs of the external CA that signs with the current root.
     #[prost(string, repeated, tag = "9")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -1142,9 +1146,9 @@ pub struct RootChange {
     pub from: u32,
     #[prost(uint32, tag = "3")]
     pub to: u32,
-    /// 0 careful, 1 compromised, 2 reversed.
+    /// The kind of rotation: 0 normal, 1 after a compromise, 2 reversing an aborted rotation.
     #[prost(uint32, tag = "4")]
-    pub manner: u32,
+    pub mode: u32,
     /// 0 prepared, 1 trusting, 2 reissuing, 3 retiring, 4 withdrawing.
     #[prost(uint32, tag = "5")]
     pub phase: u32,
@@ -1185,7 +1189,7 @@ pub mod root_step {
         #[prost(message, tag = "2")]
         Enter(super::EnterRoot),
         #[prost(message, tag = "3")]
-        Ask(super::AskRoot),
+        RequestRenewal(super::RequestRootRenewal),
         #[prost(message, tag = "4")]
         Acknowledge(super::AcknowledgeRoot),
         /// The ID of the rotation to abort.
@@ -1210,7 +1214,7 @@ pub struct BeginRoot {
     #[prost(uint32, tag = "2")]
     pub to: u32,
     #[prost(uint32, tag = "3")]
-    pub manner: u32,
+    pub mode: u32,
     #[prost(uint64, tag = "4")]
     pub grace_secs: u64,
     #[prost(bool, tag = "5")]
@@ -1236,7 +1240,7 @@ pub struct EnterRoot {
     pub phase: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AskRoot {
+pub struct RequestRootRenewal {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(string, repeated, tag = "2")]
@@ -1280,7 +1284,7 @@ pub struct NodeTrust {
     #[prost(uint64, tag = "4")]
     pub heard_secs: u64,
     #[prost(uint64, tag = "5")]
-    pub returns_until_secs: u64,
+    pub rejoin_deadline_secs: u64,
 }
 /// Scheduled backups. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1291,9 +1295,9 @@ pub struct Backups {
     #[prost(uint64, tag = "2")]
     pub set_at: u64,
     #[prost(message, optional, tag = "3")]
-    pub asked: ::core::option::Option<BackupAsked>,
+    pub pending: ::core::option::Option<PendingBackup>,
     #[prost(message, optional, tag = "4")]
-    pub made: ::core::option::Option<BackupMade>,
+    pub completed: ::core::option::Option<CompletedBackup>,
     #[prost(message, optional, tag = "5")]
     pub failed: ::core::option::Option<BackupFailed>,
 }
@@ -1310,14 +1314,14 @@ pub struct BackupSchedule {
     pub dir: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupAsked {
+pub struct PendingBackup {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct BackupMade {
+pub struct CompletedBackup {
     #[prost(string, tag = "1")]
     pub node: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1337,7 +1341,7 @@ pub struct BackupFailed {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
-    pub in_a_row: u32,
+    pub consecutive: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetBackups {
@@ -1348,7 +1352,7 @@ pub struct SetBackups {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBackup {
     #[prost(message, optional, tag = "1")]
-    pub asked: ::core::option::Option<BackupAsked>,
+    pub pending: ::core::option::Option<PendingBackup>,
     #[prost(oneof = "report_backup::Outcome", tags = "2, 3")]
     pub outcome: ::core::option::Option<report_backup::Outcome>,
 }
@@ -1357,7 +1361,7 @@ pub mod report_backup {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Outcome {
         #[prost(message, tag = "2")]
-        Made(super::BackupMade),
+        Completed(super::CompletedBackup),
         #[prost(string, tag = "3")]
         Failed(::prost::alloc::string::String),
     }
@@ -1366,7 +1370,7 @@ pub mod report_backup {
 pub struct UseKey {
     #[prost(uint32, tag = "1")]
     pub epoch: u32,
-    /// The key's digest, which is optional.
+    /// The data key's digest. May be empty.
     #[prost(bytes = "vec", tag = "2")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
     /// The log indexes of the pending actions that the key was generated for.
@@ -1420,7 +1424,7 @@ pub struct Node {
     #[prost(string, tag = "12")]
     pub certificate: ::prost::alloc::string::String,
     #[prost(uint64, tag = "13")]
-    pub certificate_end_secs: u64,
+    pub certificate_expiry_secs: u64,
     /// Defaults to 1.
     #[prost(uint32, tag = "14")]
     pub level: u32,
@@ -1433,11 +1437,13 @@ pub struct Node {
     /// Absent for a node that runs cofferd.
     #[prost(message, optional, tag = "21")]
     pub engine: ::core::option::Option<Engine>,
-    /// Absent if all fields still have their initial values, as before any root rotation.
+    /// Absent if all of its fields still have their initial values, as they do before the first root
+    /// CA rotation.
     #[prost(message, optional, tag = "16")]
     pub trust: ::core::option::Option<NodeTrust>,
-    /// Absent while the node still reports the details that were trusted without confirmation. Empty
-    /// if an operator has not confirmed any.
+    /// The host name and labels that an operator has confirmed, or an empty message if there are none.
+    /// Absent for a node that needed no confirmation, as long as its reported details have not
+    /// changed.
     #[prost(message, optional, tag = "45")]
     pub confirmed: ::core::option::Option<Confirmed>,
     /// Absent for a worker, and for a manager that has not been admitted yet.
@@ -1566,7 +1572,7 @@ pub struct RemovedNode {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
-    pub end_secs: u64,
+    pub expiry_secs: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewNode {
@@ -1577,7 +1583,7 @@ pub struct RenewNode {
     #[prost(string, tag = "3")]
     pub certificate: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
-    pub end_secs: u64,
+    pub expiry_secs: u64,
     #[prost(uint32, tag = "5")]
     pub role: u32,
     /// The key that the node authenticated with, if any.
@@ -1591,7 +1597,7 @@ pub struct RenewNode {
     pub issuer: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlaceManager {
+pub struct DescribeManager {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1636,7 +1642,7 @@ pub struct Token {
     #[prost(uint64, tag = "4")]
     pub created_at: u64,
     #[prost(uint64, optional, tag = "5")]
-    pub ends_at: ::core::option::Option<u64>,
+    pub expires_at: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "6")]
     pub uses_max: ::core::option::Option<u32>,
     #[prost(uint32, tag = "7")]
@@ -1650,7 +1656,7 @@ pub struct Token {
 }
 /// Allows a node to rejoin until a deadline, in seconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LetReturn {
+pub struct AllowRejoin {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1658,7 +1664,7 @@ pub struct LetReturn {
 }
 /// Retires a node's older keys after it has authenticated with its newest one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct EndFormerKeys {
+pub struct RetireOldKeys {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "2")]
@@ -1727,7 +1733,7 @@ pub struct Value {
     pub limit: u32,
     #[prost(uint32, tag = "9")]
     pub class: u32,
-    /// For each retained version, the last time that each label was moved off it.
+    /// Records when each label was last moved away from each retained version.
     #[prost(message, repeated, tag = "10")]
     pub moves: ::prost::alloc::vec::Vec<Move>,
     #[prost(bool, tag = "11")]
@@ -1772,7 +1778,7 @@ pub struct Service {
     pub previous: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
     #[prost(message, optional, tag = "7")]
     pub update: ::core::option::Option<super::super::spec::v1::UpdateStatus>,
-    /// The identity or built-in group that replaced `previous`. Absent for root.
+    /// The identity or built-in group that made the last update to the spec. Absent for root.
     #[prost(string, optional, tag = "8")]
     pub changed_by: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "9")]
@@ -1820,11 +1826,11 @@ pub struct Task {
     pub desired: i32,
     #[prost(message, repeated, tag = "9")]
     pub held: ::prost::alloc::vec::Vec<Held>,
-    /// The last value change that the node had seen. 0 means the entry that created the task.
+    /// The log index of the last secret or config change that the node had seen. 0 stands for the
+    /// entry that created the task.
     #[prost(uint64, tag = "10")]
     pub seen: u64,
-    /// When the node first reported the task as running. Absent if it has not, or if the task predates
-    /// this field.
+    /// When the node first reported the task as running. Absent if it has not done so yet.
     #[prost(uint64, optional, tag = "11")]
     pub started: ::core::option::Option<u64>,
     #[prost(uint32, tag = "12")]
@@ -1939,7 +1945,7 @@ pub mod refusal {
         #[prost(message, tag = "11")]
         VersionNeeded(super::VersionRefusal),
         #[prost(message, tag = "12")]
-        LabelsTooMany(super::VersionRefusal),
+        TooManyLabels(super::VersionRefusal),
         #[prost(message, tag = "13")]
         NamedTwice(super::VersionRefusal),
         #[prost(message, tag = "14")]
@@ -1953,7 +1959,7 @@ pub mod refusal {
         #[prost(string, tag = "18")]
         NodeIsNotDown(::prost::alloc::string::String),
         #[prost(uint64, tag = "19")]
-        NodesTooMany(u64),
+        TooManyNodes(u64),
         #[prost(string, tag = "20")]
         RoleChanged(::prost::alloc::string::String),
         #[prost(message, tag = "21")]
@@ -1965,15 +1971,15 @@ pub mod refusal {
         #[prost(message, tag = "24")]
         TokenChanges(super::Blank),
         #[prost(string, tag = "25")]
-        KeyEnded(::prost::alloc::string::String),
+        KeyRetired(::prost::alloc::string::String),
         #[prost(message, tag = "26")]
         KeyTaken(super::Blank),
         #[prost(message, tag = "27")]
-        TokenWorthless(super::TokenRefusal),
+        TokenInvalid(super::TokenRefusal),
         #[prost(string, tag = "40")]
         NodeIsEngine(::prost::alloc::string::String),
         #[prost(uint64, tag = "28")]
-        TokensTooMany(u64),
+        TooManyTokens(u64),
         /// 1 running, 2 exhausted, 3 none, 4 out of step, 5 too late, 6 aborted, 7 compromised, 8
         /// another signer.
         #[prost(uint32, tag = "29")]
@@ -1985,14 +1991,14 @@ pub mod refusal {
         #[prost(message, tag = "72")]
         GrantedConfigsMissing(super::Names),
         #[prost(message, tag = "85")]
-        NodesAlike(super::NodesAlike),
+        AmbiguousNode(super::AmbiguousNode),
         /// The action that requires root.
         #[prost(string, tag = "86")]
         RootOnly(::prost::alloc::string::String),
         #[prost(message, tag = "90")]
         Access(super::AccessRefusal),
         #[prost(string, tag = "130")]
-        DemotionUnderWay(::prost::alloc::string::String),
+        DemotionInProgress(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2004,7 +2010,7 @@ pub struct AccessRefusal {
     pub text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct NodesAlike {
+pub struct AmbiguousNode {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
@@ -2016,7 +2022,7 @@ pub struct TokenRefusal {
     pub id: ::prost::alloc::string::String,
     /// 0 good, 1 expired, 2 used up, 3 revoked.
     #[prost(uint32, tag = "2")]
-    pub standing: u32,
+    pub status: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectRefusal {
@@ -2158,7 +2164,7 @@ pub struct Revoked {
     #[prost(uint64, tag = "2")]
     pub at_secs: u64,
     #[prost(uint64, tag = "3")]
-    pub end_secs: u64,
+    pub expiry_secs: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotStart {
@@ -2188,7 +2194,8 @@ pub struct SnapshotStart {
     pub key_after_lock: u64,
     #[prost(uint64, tag = "12")]
     pub manager_token: u64,
-    /// The root rotation that is due because a manager was removed, or 0 if none is.
+    /// After a manager leaves, a root CA rotation with at least this ID is needed. 0 if none is
+    /// needed.
     #[prost(uint64, tag = "13")]
     pub root_rotation: u64,
 }

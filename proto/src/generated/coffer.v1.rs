@@ -19,7 +19,8 @@ pub struct Binding {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChallengeRequest {
-    /// Also returns the OIDC provider with this name. An empty name selects the only provider.
+    /// If set, the response also describes the OIDC provider with this name. The name may be empty if
+    /// only one provider is configured.
     #[prost(string, optional, tag = "40")]
     pub provider: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -101,17 +102,20 @@ pub struct WhoAmIResponse {
     /// The caller's rate limits on the responding manager. Root has none.
     #[prost(message, repeated, tag = "10")]
     pub limits: ::prost::alloc::vec::Vec<RateLimit>,
+    /// The version of the responding daemon.
+    #[prost(string, tag = "11")]
+    pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RateLimit {
     /// The limited operation, such as "reads of secrets" or "logins".
     #[prost(string, tag = "1")]
-    pub what: ::prost::alloc::string::String,
+    pub operation: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
-    pub left: u64,
+    pub remaining: u64,
     #[prost(uint32, tag = "3")]
     pub burst: u32,
-    /// The interval in seconds at which the allowance grows by one.
+    /// The number of seconds that it takes to regain one request.
     #[prost(uint64, tag = "4")]
     pub every_secs: u64,
 }
@@ -121,10 +125,12 @@ pub struct CanIRequest {
     pub verb: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// The object's name, or empty for kinds without names. For `access`, a binding's name pattern.
+    /// The object's name, or empty if objects of this kind have no names. If the kind is `access`,
+    /// this is a binding's name pattern.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Checks this identity or group instead of the caller. Requires `see` on `access` for the name.
+    /// Checks this identity or group instead of the caller. The caller must be allowed to see the
+    /// bindings for `name`.
     #[prost(string, tag = "4")]
     pub subject: ::prost::alloc::string::String,
 }
@@ -160,7 +166,7 @@ pub struct WhoResponse {
     pub holders: ::prost::alloc::vec::Vec<RightHolder>,
     /// Whether the list was truncated to fit in one response.
     #[prost(bool, tag = "2")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RightHolder {
@@ -169,7 +175,8 @@ pub struct RightHolder {
     pub subject: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
-    /// Set if the subject has only `use`, and can get the value by deploying a service.
+    /// Set if the subject has only the `use` permission, which lets it get the value by deploying a
+    /// service.
     #[prost(bool, tag = "3")]
     pub by_use: bool,
 }
@@ -191,7 +198,8 @@ pub struct ListAccessResponse {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-/// The fields after `bindings` are set only for callers who may see `access` for `*`.
+/// The fields after `bindings` are set only if the caller may view the access policy for all names
+/// (`*`).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Subject {
     #[prost(string, tag = "1")]
@@ -233,8 +241,8 @@ pub struct GrantRequest {
 pub struct GrantResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The number of identities that get the binding, and of objects that its pattern currently
-    /// matches.
+    /// The number of identities that get the binding. The next three fields count the objects that its
+    /// name pattern currently matches.
     #[prost(uint64, tag = "2")]
     pub identities: u64,
     #[prost(uint64, tag = "3")]
@@ -333,16 +341,16 @@ pub struct AddLoginRequest {
     /// A binding to grant together with the login. Its subject is ignored.
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
-    /// As in `InviteRequest`.
+    /// The "HOST:PORT" to put in the login URL. Defaults to this manager's address.
     #[prost(string, tag = "3")]
     pub addr: ::prost::alloc::string::String,
-    #[prost(oneof = "add_login_request::Way", tags = "4, 5")]
-    pub way: ::core::option::Option<add_login_request::Way>,
+    #[prost(oneof = "add_login_request::Method", tags = "4, 5")]
+    pub method: ::core::option::Option<add_login_request::Method>,
 }
 /// Nested message and enum types in `AddLoginRequest`.
 pub mod add_login_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Way {
+    pub enum Method {
         /// "jwt ISSUER CLAIM=VALUE ...". The issuers `github` and `gitlab` need not be added first.
         #[prost(string, tag = "4")]
         Jwt(::prost::alloc::string::String),
@@ -394,7 +402,7 @@ pub struct Issuer {
 pub struct SetIssuerRequest {
     #[prost(message, optional, tag = "1")]
     pub issuer: ::core::option::Option<Issuer>,
-    /// A JWKS. If set, the issuer is never contacted.
+    /// The issuer's signing keys, as a JSON Web Key Set. If set, the issuer is never contacted.
     #[prost(bytes = "vec", optional, tag = "2")]
     pub keys: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
@@ -410,7 +418,7 @@ pub struct ListedIssuer {
     #[prost(message, optional, tag = "1")]
     pub issuer: ::core::option::Option<Issuer>,
     #[prost(bool, tag = "2")]
-    pub are_keys_given: bool,
+    pub has_static_keys: bool,
     /// The number of keys currently available on the responding manager.
     #[prost(uint32, tag = "3")]
     pub keys: u32,
@@ -429,7 +437,7 @@ pub struct RemoveIssuerRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginLineRequest {
-    /// As in `InviteRequest`.
+    /// The "HOST:PORT" to put in the login URL. Defaults to this manager's address.
     #[prost(string, tag = "1")]
     pub addr: ::prost::alloc::string::String,
     /// Rotates the API root first. This revokes all sessions, and everyone needs the new login URL.
@@ -521,8 +529,8 @@ pub mod access_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns a challenge that an SSH key must sign to authorize this connection's key. It is valid
-        /// for two minutes, and only on this manager.
+        /// Returns a challenge that the client signs with an SSH key to authorize this connection's TLS
+        /// key. The challenge is valid for two minutes, and only on this manager.
         pub async fn challenge(
             &mut self,
             request: impl tonic::IntoRequest<super::ChallengeRequest>,
@@ -547,7 +555,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "Challenge"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates a session for this connection's key. Further calls need a new connection.
+        /// Creates a session for this connection's TLS key. The client must reconnect to use the session.
         pub async fn login(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
@@ -830,8 +838,8 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "AddLogin"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a JWT issuer, or replaces the one with the same name. If no keys are supplied, they are
-        /// fetched first.
+        /// Adds a JWT issuer, or replaces the one with the same name. If the request has no signing keys,
+        /// the manager first fetches them from the issuer.
         pub async fn set_issuer(
             &mut self,
             request: impl tonic::IntoRequest<super::SetIssuerRequest>,
@@ -914,8 +922,8 @@ pub mod access_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
     #[async_trait]
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns a challenge that an SSH key must sign to authorize this connection's key. It is valid
-        /// for two minutes, and only on this manager.
+        /// Returns a challenge that the client signs with an SSH key to authorize this connection's TLS
+        /// key. The challenge is valid for two minutes, and only on this manager.
         async fn challenge(
             &self,
             request: tonic::Request<super::ChallengeRequest>,
@@ -923,7 +931,7 @@ pub mod access_server {
             tonic::Response<super::ChallengeResponse>,
             tonic::Status,
         >;
-        /// Creates a session for this connection's key. Further calls need a new connection.
+        /// Creates a session for this connection's TLS key. The client must reconnect to use the session.
         async fn login(
             &self,
             request: tonic::Request<super::LoginRequest>,
@@ -999,8 +1007,8 @@ pub mod access_server {
             tonic::Response<super::AddLoginResponse>,
             tonic::Status,
         >;
-        /// Adds a JWT issuer, or replaces the one with the same name. If no keys are supplied, they are
-        /// fetched first.
+        /// Adds a JWT issuer, or replaces the one with the same name. If the request has no signing keys,
+        /// the manager first fetches them from the issuer.
         async fn set_issuer(
             &self,
             request: tonic::Request<super::SetIssuerRequest>,
@@ -2037,18 +2045,19 @@ pub struct AuditRecord {
     /// The binding that allowed the call, such as "shop-team developer shop-*". Empty for root.
     #[prost(string, tag = "45")]
     pub binding: ::prost::alloc::string::String,
-    /// The access change, such as "grant alice reader shop-*", or the missing permission.
+    /// A description of the access change, such as "grant alice reader shop-*". For a denied call,
+    /// this is the permission that the caller lacked.
     #[prost(string, tag = "46")]
     pub detail: ::prost::alloc::string::String,
     /// A remote caller's IP address.
     #[prost(string, tag = "50")]
     pub address: ::prost::alloc::string::String,
-    /// Escaped text supplied by the caller or its provider.
+    /// Escaped text supplied by the caller or by its identity provider.
     #[prost(string, tag = "51")]
     pub note: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "55")]
     pub open: ::core::option::Option<AuditOpen>,
-    /// The user who logged in, if a local caller came through sudo or the group "coffer".
+    /// The login name of a local caller who used sudo or is a member of the "coffer" group.
     #[prost(string, tag = "56")]
     pub login_user: ::prost::alloc::string::String,
 }
@@ -2129,7 +2138,8 @@ pub struct AuditPage {
     /// The record number to continue from.
     #[prost(uint64, tag = "2")]
     pub next: u64,
-    /// The range of records in the log.
+    /// The number of the log's first record. The next two fields are that record's time and the number
+    /// of the last record.
     #[prost(uint64, tag = "3")]
     pub first: u64,
     #[prost(uint64, tag = "4")]
@@ -2142,10 +2152,10 @@ pub struct AuditPage {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyAuditRequest {
-    /// Verifies this node's log of opened secrets instead.
+    /// If set, verifies this node's log of file opens instead of the managers' audit logs.
     #[prost(bool, tag = "1")]
     pub opens: bool,
-    /// Lines returned by Checkpoint.
+    /// Checkpoints to verify the logs against, as returned by earlier `Checkpoint` calls.
     #[prost(string, repeated, tag = "2")]
     pub checkpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2173,7 +2183,7 @@ pub struct VerifiedLog {
     #[prost(uint64, tag = "5")]
     pub last: u64,
     #[prost(bool, tag = "6")]
-    pub whole: bool,
+    pub is_intact: bool,
     #[prost(string, tag = "7")]
     pub node: ::prost::alloc::string::String,
 }
@@ -2181,10 +2191,10 @@ pub struct VerifiedLog {
 pub struct CheckpointRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointResponse {
-    /// One line per manager.
+    /// The checkpoints, one line of text per manager.
     #[prost(string, repeated, tag = "1")]
     pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The managers that failed to publish their heads.
+    /// The managers that failed to publish their hash chain heads.
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2268,8 +2278,8 @@ pub mod audit_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Streams records from one node or all nodes, oldest first. Each worker serves its own open
-        /// records.
+        /// Streams records from one node or all nodes, oldest first. Each worker serves its own log of
+        /// file opens.
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditQuery>,
@@ -2291,7 +2301,8 @@ pub mod audit_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Query"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Makes each manager read all its records, and checks them against the heads that it published.
+        /// Makes each manager read all its records, and check them against the hash chain heads that it
+        /// published.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyAuditRequest>,
@@ -2313,7 +2324,8 @@ pub mod audit_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Verify"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the managers publish their current heads, and signs them.
+        /// Makes the managers publish the current heads of their hash chains, and returns those heads as
+        /// signed checkpoints.
         pub async fn checkpoint(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckpointRequest>,
@@ -2359,13 +2371,14 @@ pub mod audit_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams records from one node or all nodes, oldest first. Each worker serves its own open
-        /// records.
+        /// Streams records from one node or all nodes, oldest first. Each worker serves its own log of
+        /// file opens.
         async fn query(
             &self,
             request: tonic::Request<super::AuditQuery>,
         ) -> std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>;
-        /// Makes each manager read all its records, and checks them against the heads that it published.
+        /// Makes each manager read all its records, and check them against the hash chain heads that it
+        /// published.
         async fn verify(
             &self,
             request: tonic::Request<super::VerifyAuditRequest>,
@@ -2373,7 +2386,8 @@ pub mod audit_server {
             tonic::Response<super::VerifyAuditResponse>,
             tonic::Status,
         >;
-        /// Makes the managers publish their current heads, and signs them.
+        /// Makes the managers publish the current heads of their hash chains, and returns those heads as
+        /// signed checkpoints.
         async fn checkpoint(
             &self,
             request: tonic::Request<super::CheckpointRequest>,
@@ -2932,7 +2946,7 @@ pub struct CreateAccessRequest {
     pub names: ::prost::alloc::string::String,
     /// The binding's lifetime, starting at approval.
     #[prost(uint64, tag = "3")]
-    pub lasts_secs: u64,
+    pub duration_secs: u64,
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -2966,7 +2980,7 @@ pub struct AccessRequest {
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
     #[prost(uint64, tag = "3")]
-    pub lasts_secs: u64,
+    pub duration_secs: u64,
     /// Anything other than printable ASCII is escaped.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
@@ -2995,7 +3009,7 @@ pub struct Effect {
     pub verbs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
     pub kind: ::prost::alloc::string::String,
-    /// Empty for kinds without names.
+    /// The name pattern, or empty if objects of this kind have no names.
     #[prost(string, tag = "5")]
     pub names: ::prost::alloc::string::String,
     /// Narrower name patterns that are unaffected.
@@ -3007,7 +3021,8 @@ pub struct Effect {
     pub from: ::core::option::Option<i64>,
     #[prost(int64, tag = "8")]
     pub until: i64,
-    /// Absent if the kind has no objects, or the caller may not see them.
+    /// A sample of the matching objects. Absent if the kind has no objects, or the caller may not see
+    /// them.
     #[prost(message, optional, tag = "9")]
     pub objects: ::core::option::Option<Sample>,
 }
@@ -3019,7 +3034,7 @@ pub struct Sample {
     pub count: u64,
     /// Set if counting stopped early, so the real count may be higher.
     #[prost(bool, tag = "3")]
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportPolicyRequest {
@@ -3041,7 +3056,8 @@ pub struct ExportPolicyResponse {
     pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "3")]
     pub next: ::prost::alloc::string::String,
-    /// As in `PolicyPlan`. Pages are consistent only if they have the same index.
+    /// The index of the last log entry that changed permissions or logins. Pages are consistent only
+    /// if they have the same index.
     #[prost(uint64, tag = "4")]
     pub index: u64,
 }
@@ -3077,7 +3093,7 @@ pub struct FactChange {
     pub after: ::prost::alloc::string::String,
     /// Whether the change removes access or makes it expire sooner.
     #[prost(bool, tag = "3")]
-    pub takes_away: bool,
+    pub reduces_access: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyPolicyRequest {
@@ -3204,8 +3220,8 @@ pub mod requests_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Requests", "Create"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the last hour's requests that are the caller's own, or that concern names whose access
-        /// the caller may see.
+        /// Lists access requests from the last hour. The caller sees its own requests, and requests for
+        /// names whose bindings it may view.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAccessRequest>,
@@ -3312,8 +3328,8 @@ pub mod requests_server {
             tonic::Response<super::CreateAccessResponse>,
             tonic::Status,
         >;
-        /// Lists the last hour's requests that are the caller's own, or that concern names whose access
-        /// the caller may see.
+        /// Lists access requests from the last hour. The caller sees its own requests, and requests for
+        /// names whose bindings it may view.
         async fn list(
             &self,
             request: tonic::Request<super::ListAccessRequest>,
@@ -4191,7 +4207,7 @@ pub struct InitRequest {
     /// without changing anything. Send it without `force_new_cluster`, because a daemon that does not
     /// know this field would act on that flag.
     #[prost(bool, tag = "50")]
-    pub only_ask: bool,
+    pub dry_run: bool,
     /// Serves volumes to this node's Docker Engine, now and after restarts.
     #[prost(bool, tag = "5")]
     pub volumes: bool,
@@ -4209,8 +4225,8 @@ pub struct SwarmSettings {
     pub cert_expiry_secs: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "3")]
     pub labels: ::core::option::Option<Labels>,
-    /// The counter that Docker clients increment to request a new root CA. It is only stored here.
-    /// `Roots.Rotate` performs the rotation.
+    /// The counter that Docker clients increment to request a new root CA. Setting this field only
+    /// stores the counter. `Roots.Rotate` performs the rotation.
     #[prost(uint64, optional, tag = "4")]
     pub force_rotate: ::core::option::Option<u64>,
 }
@@ -4226,7 +4242,7 @@ pub struct UpdateSwarmRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateSwarmResponse {
-    /// Set if this call asked for autolock while it was off.
+    /// The new unlock key, if this call requested autolock while it was off.
     #[prost(message, optional, tag = "140")]
     pub pending_key: ::core::option::Option<PendingUnlockKey>,
     #[prost(uint64, tag = "2")]
@@ -4292,15 +4308,16 @@ pub struct InitResponse {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// Set with autolock. The disk already uses this key; activating it confirms that it was shown.
+    /// The unlock key, if autolock was requested. The disk is already locked with this key. The client
+    /// activates the key to confirm that the user has seen it.
     #[prost(message, optional, tag = "140")]
     pub pending_key: ::core::option::Option<PendingUnlockKey>,
     /// The existing state that was found, if a new cluster was forced.
     #[prost(message, optional, tag = "5")]
-    pub found: ::core::option::Option<RemainsFound>,
+    pub recoverable: ::core::option::Option<RecoverableState>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RemainsFound {
+pub struct RecoverableState {
     #[prost(uint64, tag = "1")]
     pub term: u64,
     #[prost(uint64, tag = "2")]
@@ -4309,12 +4326,12 @@ pub struct RemainsFound {
     pub at: i64,
     #[prost(string, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The result of contacting the other managers, if `only_ask` was set.
+    /// The result of contacting the other managers, if `dry_run` was set.
     #[prost(message, repeated, tag = "50")]
-    pub asked: ::prost::alloc::vec::Vec<ManagerAsked>,
+    pub probed: ::prost::alloc::vec::Vec<ProbedManager>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ManagerAsked {
+pub struct ProbedManager {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -4322,10 +4339,10 @@ pub struct ManagerAsked {
     #[prost(string, tag = "3")]
     pub addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
-    pub answers: bool,
+    pub is_reachable: bool,
     /// Set if a manager of this cluster responds at the address, but with an unknown key.
     #[prost(bool, tag = "6")]
-    pub is_stranger: bool,
+    pub has_unknown_key: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InspectSwarmRequest {}
@@ -4346,7 +4363,7 @@ pub struct InspectSwarmResponse {
     pub root_certificate: ::prost::alloc::string::String,
     /// How long this manager's disk has been unresponsive, or 0 if it is responding.
     #[prost(uint64, tag = "7")]
-    pub disk_hangs_ms: u64,
+    pub disk_stalled_ms: u64,
     /// Increases whenever the cluster's own record changes, such as its root CA, tokens or autolock.
     #[prost(uint64, tag = "8")]
     pub version_index: u64,
@@ -4365,7 +4382,7 @@ pub struct JoinRequest {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(enumeration = "Availability", tag = "4")]
     pub availability: i32,
-    /// This field and the next work as in `InitRequest`.
+    /// `listen_addr` and `volumes` have the same meaning as in `InitRequest`.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
@@ -4434,9 +4451,9 @@ pub struct StatusResponse {
     pub memory_budget: u64,
     /// Seconds since the Unix epoch.
     #[prost(uint64, tag = "14")]
-    pub certificate_end: u64,
+    pub certificate_expiry: u64,
     #[prost(uint64, tag = "15")]
-    pub root_end: u64,
+    pub root_expiry: u64,
     #[prost(uint32, tag = "16")]
     pub key_epoch: u32,
     #[prost(uint64, tag = "17")]
@@ -4461,7 +4478,7 @@ pub struct StatusResponse {
     pub disk_reserve: u64,
     /// How long this manager's disk has been unresponsive, or 0 if it is responding.
     #[prost(uint64, tag = "24")]
-    pub disk_hangs_ms: u64,
+    pub disk_stalled_ms: u64,
     #[prost(uint32, tag = "25")]
     pub level: u32,
     #[prost(message, optional, tag = "26")]
@@ -4512,19 +4529,20 @@ pub struct ManagerState {
     pub leader: bool,
     #[prost(bool, tag = "5")]
     pub voter: bool,
-    /// Only the leader knows the remaining fields.
+    /// The manager's replication progress and the time since its last response are known only to the
+    /// leader.
     #[prost(uint64, optional, tag = "6")]
     pub matched: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
     pub silent_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]
-    pub certificate_end: u64,
-    /// How far this manager's clock is ahead of the responding node's, followed by the margin of
+    pub certificate_expiry: u64,
+    /// How far this manager's clock is ahead of the responding node's. The next field is the margin of
     /// error. Absent until the manager has been heard from.
     #[prost(sint64, optional, tag = "9")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
     #[prost(uint64, tag = "10")]
-    pub clock_within_ms: u64,
+    pub clock_uncertainty_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
@@ -4532,8 +4550,9 @@ pub struct Warning {
     pub text: ::prost::alloc::string::String,
     /// A hint on how to fix the problem.
     #[prost(string, tag = "2")]
-    pub cure: ::prost::alloc::string::String,
-    /// Set if something is lost or about to be, which makes the cluster unhealthy.
+    pub hint: ::prost::alloc::string::String,
+    /// Set if data or availability has been lost or is about to be. An urgent warning marks the
+    /// cluster as unhealthy.
     #[prost(bool, tag = "3")]
     pub urgent: bool,
 }
@@ -4567,8 +4586,8 @@ pub struct UpdateNodeRequest {
     #[prost(uint64, optional, tag = "6")]
     pub expected: ::core::option::Option<u64>,
 }
-/// The details that the operator reviewed. If the node has since reported different ones, they are
-/// not confirmed.
+/// Carries the host name and labels that the operator reviewed. If the node has since reported
+/// different values, the new values are not confirmed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfirmNodeRequest {
     #[prost(string, tag = "1")]
@@ -4607,8 +4626,8 @@ pub struct ReenrollNodeResponse {
     pub node_id: ::prost::alloc::string::String,
     /// The deadline for the node to rejoin on its own with its existing files.
     #[prost(int64, tag = "2")]
-    pub returns_until: i64,
-    /// A join token that grants this node's identity. Empty for a manager.
+    pub rejoin_deadline: i64,
+    /// A join token that lets a machine rejoin as this node. Empty for a manager.
     #[prost(string, tag = "3")]
     pub token: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -4676,13 +4695,13 @@ pub struct Token {
     pub id: ::prost::alloc::string::String,
     #[prost(enumeration = "NodeRole", tag = "2")]
     pub role: i32,
-    #[prost(enumeration = "TokenStanding", tag = "3")]
-    pub standing: i32,
+    #[prost(enumeration = "TokenStatus", tag = "3")]
+    pub status: i32,
     #[prost(int64, tag = "4")]
     pub created_at: i64,
     /// Absent if the token never expires.
     #[prost(int64, optional, tag = "5")]
-    pub ends_at: ::core::option::Option<i64>,
+    pub expires_at: ::core::option::Option<i64>,
     #[prost(uint32, tag = "6")]
     pub uses: u32,
     /// Absent if uses are unlimited.
@@ -4724,12 +4743,13 @@ pub struct Certificate {
     #[prost(enumeration = "CertificateKind", tag = "4")]
     pub kind: i32,
     #[prost(int64, tag = "5")]
-    pub begins_at: i64,
+    pub valid_from: i64,
     #[prost(int64, tag = "6")]
-    pub ends_at: i64,
+    pub expires_at: i64,
     #[prost(bytes = "vec", tag = "7")]
     pub serial: ::prost::alloc::vec::Vec<u8>,
-    /// SHA-256 of the certificate, of its key, and of the chain up to it.
+    /// The SHA-256 digest of the certificate. The next two fields are the digests of its public key
+    /// and of the hash chain up to this record.
     #[prost(bytes = "vec", tag = "8")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "9")]
@@ -4805,7 +4825,7 @@ pub struct Node {
     >,
     /// Seconds since the Unix epoch.
     #[prost(uint64, tag = "13")]
-    pub certificate_end: u64,
+    pub certificate_expiry: u64,
     /// Machine details, as reported by a worker.
     #[prost(string, tag = "14")]
     pub os: ::prost::alloc::string::String,
@@ -4833,7 +4853,7 @@ pub struct Node {
     /// Whether the host name or engine labels are self-reported and not yet confirmed.
     #[prost(bool, tag = "30")]
     pub unconfirmed: bool,
-    /// The node was asked to renew its certificate, and no new one has been issued since.
+    /// Set if the node was asked to renew its certificate and has not received a new one yet.
     #[prost(bool, tag = "150")]
     pub renewal_pending: bool,
     /// Why a promotion or demotion has not finished. Empty if none is pending. Set by Inspect only.
@@ -4910,7 +4930,7 @@ pub struct RootStatusResponse {
     pub last_rotation: u64,
     /// Managers that are down, whose disks may still hold an earlier root's key.
     #[prost(message, repeated, tag = "4")]
-    pub away: ::prost::alloc::vec::Vec<RootNode>,
+    pub down_managers: ::prost::alloc::vec::Vec<RootNode>,
     /// The time of the latest scheduled backup in nanoseconds since the Unix epoch, or 0 if there is
     /// none.
     #[prost(int64, tag = "5")]
@@ -4934,8 +4954,8 @@ pub struct RootRotation {
     /// The SHA-256 digest of the target root certificate's PEM text.
     #[prost(bytes = "vec", tag = "3")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
-    /// The number of nodes that the rotation waits for, followed by how many of them have a new
-    /// certificate and how many have the current trust bundle.
+    /// The number of nodes that the rotation waits for. The next two fields count how many of them
+    /// have a new certificate and how many have the current trust bundle.
     #[prost(uint64, tag = "4")]
     pub nodes: u64,
     #[prost(uint64, tag = "5")]
@@ -4946,13 +4966,13 @@ pub struct RootRotation {
     #[prost(message, repeated, tag = "7")]
     pub stale: ::prost::alloc::vec::Vec<RootNode>,
     #[prost(bool, tag = "8")]
-    pub is_taken_back: bool,
+    pub is_aborted: bool,
     #[prost(bool, tag = "9")]
     pub is_compromised: bool,
     /// Set if the old root does not cross-sign the new one, because its key is held by an external CA
     /// or is compromised.
     #[prost(bool, tag = "10")]
-    pub is_unvouched: bool,
+    pub lacks_cross_signature: bool,
     /// The nodes that the rotation is waiting for. A long list is truncated.
     #[prost(message, repeated, tag = "11")]
     pub missing: ::prost::alloc::vec::Vec<RootNode>,
@@ -4994,13 +5014,13 @@ pub struct KeyStatusResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyStatus {
-    /// The epoch that new values are sealed under.
+    /// The epoch of the data key that encrypts new values.
     #[prost(uint32, tag = "1")]
     pub epoch: u32,
-    /// The number of values still sealed under an older epoch.
+    /// The number of values that are still encrypted with an older data key.
     #[prost(uint64, tag = "2")]
     pub values_left: u64,
-    /// Epochs whose keys are still kept.
+    /// The epochs of the data keys that are still in the keyring.
     #[prost(uint32, repeated, tag = "3")]
     pub epochs_kept: ::prost::alloc::vec::Vec<u32>,
 }
@@ -5071,7 +5091,7 @@ pub struct Value {
     /// Up to 1,000 holders that should have switched to another version by now.
     #[prost(message, repeated, tag = "12")]
     pub lagging: ::prost::alloc::vec::Vec<LaggingHolder>,
-    /// Reasons why holders may be missing or out of date.
+    /// Reasons why the list of holders may be incomplete or out of date.
     #[prost(string, repeated, tag = "13")]
     pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5257,8 +5277,8 @@ pub struct RotateValuesRequest {
     pub label: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "4")]
     pub request_id: ::prost::alloc::vec::Vec<u8>,
-    /// The number of tasks per service (at most 255) that get the new versions first. The rest follow
-    /// once these prove healthy.
+    /// The number of tasks per service (at most 255) that get the new versions first. The remaining
+    /// tasks get them once the first ones prove healthy.
     #[prost(uint32, tag = "5")]
     pub canary: u32,
     /// Skips values that are identical to the current version.
@@ -5399,7 +5419,8 @@ pub struct SaveBackupRequest {
     pub recipients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "vec", tag = "2")]
     pub passphrase: ::prost::alloc::vec::Vec<u8>,
-    /// Uses this manager's local state, which works even without a quorum.
+    /// Backs up this manager's local state, which may be out of date. This works even without a
+    /// quorum.
     #[prost(bool, tag = "3")]
     pub stale: bool,
 }
@@ -5445,7 +5466,8 @@ pub struct BackupState {
     pub dir: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub recipients: u32,
-    /// The last backup that was written and verified, to the extent possible without the key.
+    /// When the last backup was written and read back. This check cannot include decryption, because
+    /// the cluster does not have the private key.
     #[prost(int64, tag = "5")]
     pub verified_at: i64,
     #[prost(string, tag = "6")]
@@ -5462,7 +5484,7 @@ pub struct BackupState {
     #[prost(string, tag = "11")]
     pub failure: ::prost::alloc::string::String,
     #[prost(uint32, tag = "12")]
-    pub failed_in_a_row: u32,
+    pub consecutive_failures: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupHeader {
@@ -5535,7 +5557,7 @@ pub struct Service {
     pub spec: ::core::option::Option<super::spec::v1::ServiceSpec>,
     #[prost(uint64, tag = "6")]
     pub running_tasks: u64,
-    /// Absent if the service was never updated, or was rolled back automatically.
+    /// The previous spec. Absent if the service was never updated, or was rolled back automatically.
     #[prost(message, optional, tag = "7")]
     pub previous: ::core::option::Option<super::spec::v1::ServiceSpec>,
     /// Absent if the service's tasks were never replaced.
@@ -5634,13 +5656,13 @@ pub struct VolumeStatus {
     /// At most 10,000 entries.
     #[prost(message, repeated, tag = "1")]
     pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
-    /// Reasons why consumers may be missing or out of date.
+    /// Reasons why the list of consumers may be incomplete or out of date.
     #[prost(string, repeated, tag = "2")]
     pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The nodes that have the volume, but do not serve it to Docker.
     #[prost(string, repeated, tag = "3")]
     pub unserved_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Set if restarts after a rotation have stopped.
+    /// The failure that stopped the restarts after a rotation, if any.
     #[prost(string, tag = "4")]
     pub restart_failure: ::prost::alloc::string::String,
 }
@@ -5795,32 +5817,32 @@ pub struct LogsChunk {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum TokenStanding {
-    Good = 0,
+pub enum TokenStatus {
+    Valid = 0,
     Expired = 1,
     UsedUp = 2,
     Revoked = 3,
 }
-impl TokenStanding {
+impl TokenStatus {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Good => "TOKEN_STANDING_GOOD",
-            Self::Expired => "TOKEN_STANDING_EXPIRED",
-            Self::UsedUp => "TOKEN_STANDING_USED_UP",
-            Self::Revoked => "TOKEN_STANDING_REVOKED",
+            Self::Valid => "TOKEN_STATUS_VALID",
+            Self::Expired => "TOKEN_STATUS_EXPIRED",
+            Self::UsedUp => "TOKEN_STATUS_USED_UP",
+            Self::Revoked => "TOKEN_STATUS_REVOKED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "TOKEN_STANDING_GOOD" => Some(Self::Good),
-            "TOKEN_STANDING_EXPIRED" => Some(Self::Expired),
-            "TOKEN_STANDING_USED_UP" => Some(Self::UsedUp),
-            "TOKEN_STANDING_REVOKED" => Some(Self::Revoked),
+            "TOKEN_STATUS_VALID" => Some(Self::Valid),
+            "TOKEN_STATUS_EXPIRED" => Some(Self::Expired),
+            "TOKEN_STATUS_USED_UP" => Some(Self::UsedUp),
+            "TOKEN_STATUS_REVOKED" => Some(Self::Revoked),
             _ => None,
         }
     }
@@ -5828,7 +5850,7 @@ impl TokenStanding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum CertificateKind {
-    Unread = 0,
+    Unknown = 0,
     Authority = 1,
     Worker = 2,
     Manager = 3,
@@ -5842,7 +5864,7 @@ impl CertificateKind {
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Unread => "CERTIFICATE_KIND_UNREAD",
+            Self::Unknown => "CERTIFICATE_KIND_UNKNOWN",
             Self::Authority => "CERTIFICATE_KIND_AUTHORITY",
             Self::Worker => "CERTIFICATE_KIND_WORKER",
             Self::Manager => "CERTIFICATE_KIND_MANAGER",
@@ -5852,7 +5874,7 @@ impl CertificateKind {
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "CERTIFICATE_KIND_UNREAD" => Some(Self::Unread),
+            "CERTIFICATE_KIND_UNKNOWN" => Some(Self::Unknown),
             "CERTIFICATE_KIND_AUTHORITY" => Some(Self::Authority),
             "CERTIFICATE_KIND_WORKER" => Some(Self::Worker),
             "CERTIFICATE_KIND_MANAGER" => Some(Self::Manager),
@@ -6203,7 +6225,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Init"));
             self.inner.unary(req, path, codec).await
         }
-        /// Describes the cluster and this node's place in it.
+        /// Returns information about the cluster and this node.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectSwarmRequest>,
@@ -6330,7 +6352,8 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Update"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the active and the pending unlock key. A rotation first creates a new pending key.
+        /// Returns the active and the pending unlock key. If `rotate` is set, first generates a new
+        /// pending key.
         pub async fn unlock_key(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockKeyRequest>,
@@ -6399,7 +6422,8 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Unlock"));
             self.inner.unary(req, path, codec).await
         }
-        /// Waits until the managers' disks use the active unlock key, or none if autolock is off.
+        /// Waits until the managers' disks are locked with the active unlock key or, if autolock is off,
+        /// until they are no longer locked.
         pub async fn await_lock(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitLockRequest>,
@@ -6449,7 +6473,8 @@ pub mod swarm_client {
             self.inner.unary(req, path, codec).await
         }
         /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
-        /// work continues, even across restarts. During a rotation, it only returns the status.
+        /// work continues, even across restarts. If a rotation is already in progress, the call just
+        /// returns its status.
         pub async fn rotate_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateKeysRequest>,
@@ -6498,7 +6523,8 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "KeyStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the key status, without an index, immediately and after each change.
+        /// Sends the data key status immediately, and again after each change. The responses do not
+        /// include a log index.
         pub async fn watch_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::KeyStatusRequest>,
@@ -6542,7 +6568,7 @@ pub mod swarm_server {
             &self,
             request: tonic::Request<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        /// Describes the cluster and this node's place in it.
+        /// Returns information about the cluster and this node.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectSwarmRequest>,
@@ -6582,7 +6608,8 @@ pub mod swarm_server {
             tonic::Response<super::UpdateSwarmResponse>,
             tonic::Status,
         >;
-        /// Returns the active and the pending unlock key. A rotation first creates a new pending key.
+        /// Returns the active and the pending unlock key. If `rotate` is set, first generates a new
+        /// pending key.
         async fn unlock_key(
             &self,
             request: tonic::Request<super::UnlockKeyRequest>,
@@ -6604,7 +6631,8 @@ pub mod swarm_server {
             &self,
             request: tonic::Request<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
-        /// Waits until the managers' disks use the active unlock key, or none if autolock is off.
+        /// Waits until the managers' disks are locked with the active unlock key or, if autolock is off,
+        /// until they are no longer locked.
         async fn await_lock(
             &self,
             request: tonic::Request<super::AwaitLockRequest>,
@@ -6621,7 +6649,8 @@ pub mod swarm_server {
             tonic::Status,
         >;
         /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
-        /// work continues, even across restarts. During a rotation, it only returns the status.
+        /// work continues, even across restarts. If a rotation is already in progress, the call just
+        /// returns its status.
         async fn rotate_keys(
             &self,
             request: tonic::Request<super::RotateKeysRequest>,
@@ -6643,7 +6672,8 @@ pub mod swarm_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the key status, without an index, immediately and after each change.
+        /// Sends the data key status immediately, and again after each change. The responses do not
+        /// include a log index.
         async fn watch_keys(
             &self,
             request: tonic::Request<super::KeyStatusRequest>,
@@ -7952,8 +7982,8 @@ pub mod certificates_client {
                 .insert(GrpcMethod::new("coffer.v1.Certificates", "Log"));
             self.inner.unary(req, path, codec).await
         }
-        /// Verifies the hash chain as far back as this manager has it, including the part in its audit
-        /// log.
+        /// Verifies the hash chain over all certificate records that this manager has, including older
+        /// ones in its audit log.
         pub async fn verify_log(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyCertificateLogRequest>,
@@ -8023,8 +8053,8 @@ pub mod certificates_server {
             tonic::Response<super::CertificateLogResponse>,
             tonic::Status,
         >;
-        /// Verifies the hash chain as far back as this manager has it, including the part in its audit
-        /// log.
+        /// Verifies the hash chain over all certificate records that this manager has, including older
+        /// ones in its audit log.
         async fn verify_log(
             &self,
             request: tonic::Request<super::VerifyCertificateLogRequest>,
@@ -11849,7 +11879,7 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Tasks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams a service and its tasks, immediately and after each change.
+        /// Sends a service and its tasks immediately, and again after each change.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectServiceRequest>,
@@ -11871,8 +11901,8 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Replaces the spec that the caller last saw. Tasks are replaced according to the new spec's
-        /// update rules.
+        /// Replaces a service's spec, unless it has changed since the version in `expected`. Tasks are
+        /// replaced according to the new spec's update rules.
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
@@ -12033,13 +12063,13 @@ pub mod services_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams a service and its tasks, immediately and after each change.
+        /// Sends a service and its tasks immediately, and again after each change.
         async fn watch(
             &self,
             request: tonic::Request<super::InspectServiceRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Replaces the spec that the caller last saw. Tasks are replaced according to the new spec's
-        /// update rules.
+        /// Replaces a service's spec, unless it has changed since the version in `expected`. Tasks are
+        /// replaced according to the new spec's update rules.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
@@ -12770,7 +12800,8 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the status, without an index, immediately and after each change.
+        /// Sends the root CA status immediately, and again after each change. The responses do not include
+        /// a log index.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::RootStatusRequest>,
@@ -12814,7 +12845,8 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Abort"));
             self.inner.unary(req, path, codec).await
         }
-        /// Chooses whether the managers or an external CA sign with the current root.
+        /// Sets whether certificates under the current root are signed by the managers or by an external
+        /// CA.
         pub async fn sign_by(
             &mut self,
             request: impl tonic::IntoRequest<super::SignByRequest>,
@@ -12870,7 +12902,8 @@ pub mod roots_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams the status, without an index, immediately and after each change.
+        /// Sends the root CA status immediately, and again after each change. The responses do not include
+        /// a log index.
         async fn watch(
             &self,
             request: tonic::Request<super::RootStatusRequest>,
@@ -12883,7 +12916,8 @@ pub mod roots_server {
             tonic::Response<super::AbortRootResponse>,
             tonic::Status,
         >;
-        /// Chooses whether the managers or an external CA sign with the current root.
+        /// Sets whether certificates under the current root are signed by the managers or by an external
+        /// CA.
         async fn sign_by(
             &self,
             request: tonic::Request<super::SignByRequest>,
@@ -13242,10 +13276,10 @@ pub struct RaftVoteRequest {
     pub last: ::core::option::Option<super::stored::v1::LogId>,
     /// Marks a pre-vote, which only checks whether the vote would be granted.
     #[prost(bool, tag = "3")]
-    pub is_rehearsal: bool,
+    pub is_pre_vote: bool,
     /// Set if the leader requested this election to transfer leadership.
     #[prost(bool, tag = "4")]
-    pub is_hand_over: bool,
+    pub is_leadership_transfer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftVoteResponse {
@@ -13288,9 +13322,9 @@ pub struct RaftAppendResponse {
 pub mod raft_append_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Answer {
-        /// The log is durable up to this entry. No ID means that nothing is stored yet.
+        /// The log is durable up to this entry. The log ID is absent if the follower's log is empty.
         #[prost(message, tag = "1")]
-        Kept(super::RaftKept),
+        Appended(super::RaftAppended),
         /// The follower does not have the preceding entry.
         #[prost(message, tag = "2")]
         Conflict(super::RaftConflict),
@@ -13299,7 +13333,7 @@ pub mod raft_append_response {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RaftKept {
+pub struct RaftAppended {
     #[prost(message, optional, tag = "1")]
     pub upto: ::core::option::Option<super::stored::v1::LogId>,
 }
@@ -13356,7 +13390,7 @@ pub struct RaftHandOverRequest {
 pub struct RaftHandOverResponse {
     /// Whether the transfer was accepted.
     #[prost(bool, tag = "1")]
-    pub taken: bool,
+    pub accepted: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexRequest {}
@@ -13415,7 +13449,7 @@ pub struct AdmitResponse {
 pub struct ListManagersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListManagersResponse {
-    /// This manager's node key rollovers, oldest first. Each holds the old key's point, the new key's
+    /// This manager's node key rollovers, oldest first. Each holds the old public key, the new key's
     /// digest, and the old key's signature.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
@@ -13492,7 +13526,8 @@ pub struct ProbeResponse {
     /// This manager's peer key rollovers, oldest first.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// The members, with the addresses at which this manager dials them. Absent for unknown callers.
+    /// The Raft members, with the addresses that this manager uses to connect to them. Absent for
+    /// unknown callers.
     #[prost(message, optional, tag = "7")]
     pub membership: ::core::option::Option<MemberList>,
     /// The subset of `removed` whose node records were also deleted.
@@ -13513,8 +13548,8 @@ pub struct ReportRequest {}
 pub struct ReportResponse {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The leader's node ID, as far as this manager knows. It names itself only if a majority has
-    /// responded to it recently.
+    /// The leader's node ID, as far as this manager knows. A manager reports itself as the leader only
+    /// if a majority has responded to it recently.
     #[prost(string, tag = "2")]
     pub leader_id: ::prost::alloc::string::String,
     /// The index of this manager's last log entry.
@@ -13763,7 +13798,8 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "HandOver"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the index that a view must reach to reflect every write acknowledged before this call.
+        /// Returns the log index that the caller must apply before its state reflects every write
+        /// acknowledged before this call.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -13785,7 +13821,8 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forwards a command to the leader. The command is already sealed and lacks only its timestamp.
+        /// Forwards a command to the leader. Its values are already encrypted, and the leader only adds
+        /// the timestamp.
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
@@ -13864,7 +13901,8 @@ pub mod raft_server {
             tonic::Response<super::RaftHandOverResponse>,
             tonic::Status,
         >;
-        /// Returns the index that a view must reach to reflect every write acknowledged before this call.
+        /// Returns the log index that the caller must apply before its state reflects every write
+        /// acknowledged before this call.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -13872,7 +13910,8 @@ pub mod raft_server {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         >;
-        /// Forwards a command to the leader. The command is already sealed and lacks only its timestamp.
+        /// Forwards a command to the leader. Its values are already encrypted, and the leader only adds
+        /// the timestamp.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
@@ -14431,7 +14470,8 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "Keyring"));
             self.inner.unary(req, path, codec).await
         }
-        /// Issues a certificate for the calling manager, if the external CA rejects that manager itself.
+        /// Obtains a certificate on behalf of the calling manager. Used when the external CA rejects that
+        /// manager's own requests.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewManagerRequest>,
@@ -14453,7 +14493,7 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Renew"));
             self.inner.unary(req, path, codec).await
         }
-        /// Shows that this manager is running, and returns its clock.
+        /// Checks that this manager is running, and returns its current time.
         pub async fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
@@ -14561,7 +14601,8 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "ReadAudit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads all audit records, and returns the digests at the given earlier heads.
+        /// Reads all audit records, and returns the digests of those with the given numbers, so that the
+        /// caller can compare them with previously published chain heads.
         pub async fn check_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAuditRequest>,
@@ -14586,7 +14627,7 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "CheckAudit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Publishes this manager's current audit heads to the cluster state.
+        /// Publishes the current heads of this manager's audit hash chains to the cluster state.
         pub async fn publish_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::PublishAuditRequest>,
@@ -14637,7 +14678,8 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::KeyringRequest>,
         ) -> std::result::Result<tonic::Response<super::KeyringResponse>, tonic::Status>;
-        /// Issues a certificate for the calling manager, if the external CA rejects that manager itself.
+        /// Obtains a certificate on behalf of the calling manager. Used when the external CA rejects that
+        /// manager's own requests.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewManagerRequest>,
@@ -14645,7 +14687,7 @@ pub mod managers_server {
             tonic::Response<super::RenewManagerResponse>,
             tonic::Status,
         >;
-        /// Shows that this manager is running, and returns its clock.
+        /// Checks that this manager is running, and returns its current time.
         async fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
@@ -14681,7 +14723,8 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::AuditPageRequest>,
         ) -> std::result::Result<tonic::Response<super::AuditPage>, tonic::Status>;
-        /// Reads all audit records, and returns the digests at the given earlier heads.
+        /// Reads all audit records, and returns the digests of those with the given numbers, so that the
+        /// caller can compare them with previously published chain heads.
         async fn check_audit(
             &self,
             request: tonic::Request<super::CheckAuditRequest>,
@@ -14689,7 +14732,7 @@ pub mod managers_server {
             tonic::Response<super::CheckAuditResponse>,
             tonic::Status,
         >;
-        /// Publishes this manager's current audit heads to the cluster state.
+        /// Publishes the current heads of this manager's audit hash chains to the cluster state.
         async fn publish_audit(
             &self,
             request: tonic::Request<super::PublishAuditRequest>,

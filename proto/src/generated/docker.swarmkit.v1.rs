@@ -1289,7 +1289,8 @@ pub struct Task {
     /// A task state, using Swarm's numbering.
     #[prost(int32, tag = "10")]
     pub desired_state: i32,
-    /// For a stock engine, its node-local networks and the ports published on its address.
+    /// The task's node-local networks. Like the published ports in the next field, they are set only
+    /// for stock engines.
     #[prost(message, repeated, tag = "11")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
     #[prost(message, optional, tag = "12")]
@@ -1305,7 +1306,7 @@ pub struct Task {
     pub coffer_versions: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "1002")]
     pub coffer_seen: u64,
-    /// The name prefix whose share of the node's resources the task counts against.
+    /// The team's name prefix. The task counts against that team's share of the node's resources.
     #[prost(string, tag = "1003")]
     pub coffer_team: ::prost::alloc::string::String,
 }
@@ -1342,7 +1343,7 @@ pub struct PortConfig {
     pub target_port: u32,
     #[prost(uint32, tag = "4")]
     pub published_port: u32,
-    /// 1 publishes on the node's own address.
+    /// The value 1 selects host mode, which publishes the port on the node's own address.
     #[prost(int32, tag = "5")]
     pub publish_mode: i32,
 }
@@ -2120,7 +2121,8 @@ pub struct LogSelector {
 pub struct LogSubscriptionOptions {
     #[prost(bool, tag = "2")]
     pub follow: bool,
-    /// 0 for all; -1 for none, -2 for the last line, -3 for the last two.
+    /// How many past lines to send: 0 for all, -1 for none, -2 for the last line, -3 for the last two,
+    /// and so on.
     #[prost(int64, tag = "3")]
     pub tail: i64,
     #[prost(message, optional, tag = "4")]

@@ -18,7 +18,7 @@ use coffer_pki::login::{IssueParams, SERVER_NAME};
 use coffer_pki::pem::{encode_url, pem_to_der};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
-use coffer_proto::v1::add_login_request::Way;
+use coffer_proto::v1::add_login_request::Method;
 use http::Uri;
 use ring::rand::SystemRandom;
 use ring::rsa::{KeyPair, PublicKeyComponents};
@@ -128,10 +128,11 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
         .await?;
     let (mut jwts, now) = (Vec::new(), UNIX_EPOCH.elapsed()?.as_secs());
     for id in 0..pipelines {
-        let way = Some(Way::Jwt(format!("jwt github repository_id={id} environment=production")));
+        let method =
+            Some(Method::Jwt(format!("jwt github repository_id={id} environment=production")));
         let added = access.add_login(v1::AddLoginRequest {
             name: format!("ci-{id}"),
-            way,
+            method,
             ..Default::default()
         });
         let mut claims = json!({

@@ -36,7 +36,7 @@ pub(crate) fn program() -> &'static str {
     })
 }
 
-/// A guard that removes the copy on drop.
+/// A guard that removes the installed copy of the test program on drop.
 pub(crate) struct Installed;
 
 impl Installed {

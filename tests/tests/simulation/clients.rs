@@ -38,8 +38,8 @@ fn draft(name: &str) -> NewSecret {
     }
 }
 
-/// Sends the same create request twice, and checks that the retry gets the original response.
-/// Writes to the registers are a poor test of this, because their version numbers hide most
+/// Sends the same create request twice, and checks that the retry gets the original response. The
+/// clients' regular writes are a poor test of this, because their version numbers hide most
 /// duplicates.
 pub async fn create_twice(manager: &Manager) {
     let context = RequestContext { request: Some(RequestId([1; 16])), ..RequestContext::default() };
@@ -65,7 +65,8 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes and reads random registers while this node is a manager, until its process dies.
+/// Writes and reads random configs whenever this node is a manager. Runs until the node's process
+/// dies.
 pub async fn work(node: usize) {
     loop {
         sleep(Duration::from_millis(below(PAUSE_MS))).await;
@@ -81,7 +82,7 @@ pub async fn work(node: usize) {
     }
 }
 
-/// Writes once, if this node is a manager.
+/// Performs one client write through this node, if it is a manager.
 pub async fn write_once(node: usize) {
     if let Some(client) = Client::of(node) {
         client.write(any_key()).await;
@@ -106,7 +107,7 @@ impl Client {
         Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what }
     }
 
-    /// Writes a unique value.
+    /// Writes a value that no client has written before to the config `key`.
     async fn write(&self, key: usize) {
         let value = stage().values.fetch_add(1, Ordering::Relaxed);
         let at = {
@@ -165,7 +166,7 @@ impl Client {
         both.0.or(both.1)
     }
 
-    /// Reads a register.
+    /// Reads the config `key`, and records the result in the call history.
     async fn read(&self, key: usize) {
         let start = stage().moment();
         let Ok(Ok(view)) = timeout(CALL_TIMEOUT, self.manager.read()).await else { return };

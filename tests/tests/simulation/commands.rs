@@ -17,11 +17,11 @@ use crate::task::{Outcome, call};
 /// The time limit for a command, in milliseconds. It is longer than any command's own timeout.
 const COMMAND_TIMEOUT_MS: u64 = 120_000;
 
-/// A shell on one machine.
+/// A simulated shell that runs administrative commands on one machine.
 #[derive(Clone, Copy)]
 pub struct Shell {
     node: usize,
-    /// The time until the operator presses Ctrl-C, in milliseconds.
+    /// How long a command may run before the operator interrupts it with Ctrl-C, in milliseconds.
     limit_ms: u64,
 }
 
@@ -55,7 +55,7 @@ impl Shell {
         outcome
     }
 
-    /// Runs `swarm init`, and creates the clients' registers.
+    /// Runs `swarm init`, and creates the configs that the clients read and write.
     pub async fn init(self, autolock: bool) -> Outcome {
         self.run("init", "", async move |daemon| {
             let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
@@ -173,7 +173,8 @@ impl Shell {
         self.activate(pending.await?).await
     }
 
-    /// Shows a pending unlock key and then activates it, as `coffer` does.
+    /// Saves a pending unlock key for the operator and then activates it, in the same order as
+    /// `coffer`.
     async fn activate(self, pending: Locked) -> Outcome {
         save_unlock_key(&pending);
         let version = pending.version;
@@ -185,7 +186,7 @@ impl Shell {
     }
 }
 
-/// Saves an unlock key that a command has shown.
+/// Saves an unlock key returned by a command, so that the operator can unlock managers with it.
 fn save_unlock_key(locked: &Locked) {
     lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
 }

@@ -16,7 +16,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// The longest pause between starting one machine and the next, in milliseconds. It exceeds the
 /// time that a starting manager waits for its peers.
 const START_PAUSE_MS: u64 = 3_000;
-/// How long the remaining nodes get to process the last messages from the stopped ones.
+/// The time allowed for the running nodes to process the last messages from the stopped nodes.
 const SURVIVOR_DELAY: Duration = Duration::from_secs(1);
 
 /// Leaves only a bare majority running, and checks that it accepts writes.
@@ -53,7 +53,7 @@ pub fn check(world: &mut World<'_>) {
 }
 
 /// Returns a minimal set of machines that includes `given` and holds a majority of each voter set.
-/// Outdated managers are preferred, and come first.
+/// Managers whose logs are behind are preferred, and are listed first.
 fn majority(given: &[usize]) -> Option<Vec<usize>> {
     let ledger = lock(&stage().ledger);
     let mut chosen = shuffled(stage().nodes());

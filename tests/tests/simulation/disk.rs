@@ -16,11 +16,11 @@ use zeroize::Zeroizing;
 
 use crate::stage::{digest_of, lock, pick, stage};
 
-/// The subdirectories of a state directory, by name. A directory keeps its number when it is
-/// renamed.
+/// Maps the name of each subdirectory of a state directory to a number that identifies it. Renaming
+/// a subdirectory does not change its number.
 type Folders = BTreeMap<String, u64>;
 
-/// A disk that holds one state directory. Clones share it.
+/// A simulated disk that holds one state directory. Clones refer to the same disk.
 #[derive(Clone)]
 pub struct Disk {
     pub files: FaultyDisk,
@@ -40,12 +40,14 @@ impl Disk {
         Self { files, folders: Arc::new(Mutex::new(folders)) }
     }
 
-    /// Returns the disk after its process died: unflushed data is readable, and may still be lost.
+    /// Returns the disk as it would be after the daemon is killed. Unflushed data is still
+    /// readable, but a later power loss may discard it.
     pub fn after_kill(&self) -> Self {
         Self::new(self.outage().killed(), lock(&self.folders).clone())
     }
 
-    /// Returns the disk after a power loss, with a random part of the unflushed data or none of it.
+    /// Returns the disk as it would be after a power loss. A random part of the unflushed data
+    /// survives if `keeps_any` is set. Otherwise all unflushed data is lost.
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let (outage, folders) = (self.outage(), lock(&self.folders));
         let (image, kept) = if keeps_any {
@@ -56,7 +58,8 @@ impl Disk {
         Self::new(image.into(), kept.into_iter().collect())
     }
 
-    /// Returns the number of the cluster directory. Each join and role change creates a new one.
+    /// Returns the number that identifies the current cluster directory. A node creates a new
+    /// cluster directory whenever it joins or changes role.
     pub fn cluster(&self) -> Option<u64> {
         self.number(CLUSTER).ok()
     }

@@ -11,7 +11,7 @@ use crate::node::host;
 use crate::run::World;
 use crate::stage::{MachineRequest, below, lock, now_ms, once_in, stage};
 
-/// The maximum duration of a fault, in milliseconds. It spans several elections.
+/// The maximum duration of a fault, in milliseconds. This is long enough for several elections.
 const FAULT_DURATION_MS: u64 = 2_000;
 /// The flush duration at which a disk counts as hung, in milliseconds.
 const HANGS_MS: u64 = 2_500;
@@ -29,7 +29,7 @@ pub const FLUSH_MS: u64 = 2;
 pub const LATENCY: Duration = Duration::from_millis(5);
 const KINDS: u64 = 21;
 
-/// Injects faults for `length`. The last faults are not healed.
+/// Injects faults for the duration `length`. The last faults are still active when this returns.
 pub fn inject_faults(world: &mut World<'_>, length: Duration) {
     let end = world.sim.elapsed() + length;
     loop {
@@ -218,7 +218,8 @@ pub fn stop(world: &mut World<'_>, node: usize) {
     if once_in(2) { kill(world, node) } else { cut_power(world, node, once_in(2)) }
 }
 
-/// Removes processes that have exited, and carries out the operator's requests.
+/// Cleans up after daemons that have exited, and carries out the operator's requests to wipe a
+/// machine or change its address.
 pub fn handle_exits_and_requests(world: &mut World<'_>) {
     for node in stage().nodes() {
         let machine = &stage().machines[node];

@@ -159,7 +159,7 @@ impl Visit for NodeName {
     fn record_debug(&mut self, _field: &Field, _value: &dyn std::fmt::Debug) {}
 }
 
-/// The text of an event.
+/// The formatted text of a tracing event.
 #[derive(Default)]
 struct EventText {
     text: String,

@@ -66,7 +66,7 @@ async fn start(node: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Tries the keys that the operator was shown, newest first.
+/// Tries to unlock the daemon with each unlock key that the operator has saved, newest first.
 async fn unlock(daemon: &Daemon) -> Result<(), String> {
     let keys = lock(&stage().unlock_keys).clone();
     for key in keys.into_iter().rev() {

@@ -16,12 +16,13 @@ use crate::commands::Shell;
 use crate::stage::{MANAGERS_MAX, MachineRequest, below, lock, now_ms, once_in, pick, stage};
 use crate::task::{self, Outcome, pause, until};
 
-/// The longest that the operator waits for a command before issuing the next, in milliseconds.
+/// The maximum time that the operator waits for a command to finish before issuing the next one, in
+/// milliseconds.
 const WAIT_MS: u64 = 2_000;
 
 type Procedure = Pin<Box<dyn Future<Output = Outcome>>>;
 
-/// The operator and the commands that are running.
+/// The simulated operator, which tracks the commands that are still running.
 #[derive(Default)]
 pub struct Operator {
     /// Whether the operator issues new commands.
@@ -81,7 +82,8 @@ impl Operator {
         self.notes.0.borrow().leaver
     }
 
-    /// Picks a sensible command based on one manager's node list, which may be outdated.
+    /// Picks a command that applies to the cluster according to one manager's node list, which may
+    /// be outdated.
     fn choose(&self) -> Option<Procedure> {
         let by = pick(&stage().managers())?;
         let state = stage().manager(by)?.consensus().view().state;
@@ -177,7 +179,7 @@ impl Notes {
         Ok(())
     }
 
-    /// Demotes a manager, and sometimes wipes its machine as soon as that has succeeded.
+    /// Demotes a manager, and sometimes wipes its disk as soon as the demotion succeeds.
     async fn demote(self, shell: Shell, id: NodeId) -> Outcome {
         let (_, finished) = self.promotions(id);
         shell.set_role(id, Role::Worker).await?;

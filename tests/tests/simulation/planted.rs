@@ -9,7 +9,8 @@ use crate::seeds::{self, child};
 /// The number of seeds to try for each bug. About one seed in four triggers the rarest bug.
 const SEEDS: u64 = 24;
 
-/// A bug, a seed that found it quickly at the time of writing, and the messages that indicate it.
+/// A planted bug's name, a seed that exposed it quickly at the time of writing, and the failure
+/// messages that it is expected to cause.
 type BugCase = (&'static str, u64, &'static [&'static str]);
 
 /// Bugs that are always tested.
@@ -25,14 +26,14 @@ const ALWAYS: [BugCase; 2] = [
 ];
 /// Bugs that are tested only if `COFFER_PLANTED_SEEDS` is set.
 const ON_REQUEST: [BugCase; 8] = [
-    ("demoted-voter-shut-out", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
+    ("demoted-voter-rejected", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
     ("peer-key-used-too-early", 1, &["accept no writes", "unsettled: "]),
-    ("desired-role-taken-for-actual", 1, &["still has its disks", "accept no writes"]),
+    ("desired-role-treated-as-actual", 1, &["still has its disks", "accept no writes"]),
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
-    ("snapshot-without-newest", 1, &["is gone"]),
+    ("snapshot-omits-newest", 1, &["is gone"]),
     ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
     // openraft detects the leader from an old term and shuts down, which stops that manager.
-    ("vote-forgotten-at-restart", 1, &["exits with 70", "panicked"]),
+    ("vote-lost-at-restart", 1, &["exits with 70", "panicked"]),
     ("epoch-lost-at-restart", 1, &["this node's keyring does not have"]),
 ];
 

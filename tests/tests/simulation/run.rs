@@ -16,9 +16,9 @@ use crate::stage::{MANAGERS_MAX, NODES_MAX, lock, stage};
 use crate::wgl::{self, Verdict};
 use crate::{contract, disk, faults, node, order, settle, task, voters};
 
-/// The simulated time of one step.
+/// The amount of simulated time that passes in each step.
 const TICK: Duration = Duration::from_millis(4);
-/// How long forming a cluster may take.
+/// The time limit for forming the initial cluster.
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a stable cluster may take to serve every client. Detecting a connection that lost data
 /// in a partition takes up to ten seconds, and another manager may be waiting on that connection.
@@ -32,7 +32,7 @@ pub struct RunResult {
     pub lines: u64,
     pub simulated: Duration,
     pub calls: usize,
-    /// The commands that succeeded, and how often.
+    /// A summary of how many times each command succeeded.
     pub commands: String,
     pub wrong: Vec<String>,
 }
@@ -100,8 +100,8 @@ impl World<'_> {
         output
     }
 
-    /// Records a failure unless the condition holds in time. Use this only while no fault is
-    /// active.
+    /// Runs until the condition holds, and records a failure on timeout. Use this only while no
+    /// fault is active.
     pub fn must(&mut self, what: &str, within: Duration, condition: impl FnMut() -> bool) {
         if !self.until(within, condition) {
             stage().record_violation(format!("timed out after {within:?} waiting until {what}"));
@@ -109,7 +109,8 @@ impl World<'_> {
     }
 }
 
-/// Returns whether every manager served a read and every register was written after `since`.
+/// Returns whether, after `since`, every manager has served a read and every client config has been
+/// written.
 fn all_made_progress(since: u64) -> bool {
     let calls = lock(&stage().calls);
     let done = |call: &&Call| call.start > since && call.answer().is_some();
@@ -150,7 +151,8 @@ fn shared(state: &str) -> impl Iterator<Item = &str> {
     state.lines().filter(move |line| !own.iter().any(|one| line.starts_with(one)))
 }
 
-/// Runs both history checkers.
+/// Checks that the client calls are linearizable, using both the version-based and the search-based
+/// checker.
 fn invariant_history_is_linearizable(calls: &[Call]) {
     order::violations(calls).into_iter().take(10).for_each(|one| stage().record_violation(one));
     for key in 0..KEYS {
@@ -180,7 +182,7 @@ fn report_panics() {
     }));
 }
 
-/// Runs the phases of a seed, and stops after the first one that fails.
+/// Runs the phases of the simulation in order, and stops at the first one that fails.
 fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     let is_sound = || lock(&stage().wrong).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
@@ -245,7 +247,8 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
     world.finish(RECOVERED_WITHIN, creation);
 }
 
-/// Runs a seed on this thread, which must be new.
+/// Runs the simulation for one seed. Must be called on a new thread that has not drawn any random
+/// numbers.
 pub fn run(seed: u64) -> RunResult {
     coffer_fate::make_deterministic(seed);
     #[cfg(debug_assertions)]

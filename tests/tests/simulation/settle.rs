@@ -20,10 +20,11 @@ use crate::task::Outcome;
 /// How long the cluster may take to stabilize, in milliseconds. A root rotation waits 30 s for an
 /// unresponsive node.
 const SETTLED_WITHIN_MS: u64 = 90_000;
-/// How long a node gets to discover its new role without help, in milliseconds.
+/// The time allowed for a node to discover its new role before the test intervenes, in
+/// milliseconds.
 const HELP_AFTER_MS: u64 = 4_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the operator waits for one repair.
+/// The time limit for a single repair by the simulated operator.
 const REPAIR_WITHIN: Duration = Duration::from_secs(10);
 
 /// Starts every machine, and checks that the cluster stabilizes.
@@ -105,7 +106,7 @@ fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
     acts && record.role == record.desired_role() && record.status == NodeStatus::Ready
 }
 
-/// Performs one repair that needs an operator.
+/// Fixes one problem that the cluster cannot resolve without an operator.
 async fn repair(is_late: bool) -> Outcome {
     let (at, state, raft) = leader().ok_or("no leader")?;
     for node in stage().nodes() {
@@ -147,7 +148,7 @@ fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
         let was_manager = worker.claim().is_ok_and(|claim| claim.role == leaf::Role::Manager);
         was_manager && worker.seen().through.is_none()
     });
-    is_waiting && record.trust.returns_until_secs == 0
+    is_waiting && record.trust.rejoin_deadline_secs == 0
 }
 
 /// Returns whether a non-voter has no way, by design, to discover the current managers.

@@ -17,20 +17,20 @@ use crate::disk::Disk;
 use crate::history::Call;
 use crate::voters::Ledger;
 
-/// The maximum number of managers that the operator asks for.
+/// The maximum number of managers that the simulated operator tries to create.
 pub const MANAGERS_MAX: usize = 5;
 /// The maximum number of machines: all managers plus one worker.
 pub const NODES_MAX: usize = MANAGERS_MAX + 1;
-/// The initial node port. A node changes its port to simulate a new address.
+/// The port that each node listens on at first. A node changes its port to simulate a new address.
 pub const FIRST_PORT: u16 = 2377;
-/// The limit on dials from one node to another per simulated second. It allows 50 for each of the
-/// four kinds of connection, plus a few short-lived ones. An unreachable manager is retried after a
-/// short pause.
+/// The maximum number of connection attempts from one node to another per simulated second. This
+/// allows 50 for each of the four kinds of connection, plus a few short-lived connections. Nodes
+/// pause briefly before they retry an unreachable manager.
 const DIALS_MAX: u64 = 220;
 /// The marker for "no node", used while the simulator itself is running.
 const NO_NODE: usize = usize::MAX;
 
-/// One machine, across restarts.
+/// The state of a simulated machine, which persists across daemon restarts.
 #[derive(Default)]
 pub struct Machine {
     pub disk: Mutex<Disk>,
@@ -38,7 +38,7 @@ pub struct Machine {
     pub process: Mutex<Option<(Arc<Daemon>, Handle)>>,
     /// The ID of the node whose state is on this machine's disk.
     pub id: Mutex<Option<NodeId>>,
-    /// How many times the daemon has moved to the next port.
+    /// The number of simulated address changes. Each one increments the daemon's port.
     pub moves: AtomicU16,
     /// The operator's pending request, which is carried out in the next step.
     pub request: Mutex<Option<MachineRequest>>,
@@ -46,9 +46,11 @@ pub struct Machine {
     pub has_ended: AtomicBool,
     /// Whether the machine is up without a running daemon.
     pub is_daemon_down: AtomicBool,
-    /// Whether the machine stays down until the faults end, and so becomes outdated.
+    /// Whether the machine stays down until fault injection ends, so that its state falls behind
+    /// the cluster's.
     pub stays_down: AtomicBool,
-    /// Whether a disk fault may prevent the daemon from starting.
+    /// Whether a disk fault has been injected. If so, the daemon is allowed to exit or fail to
+    /// start.
     pub is_disk_bad: AtomicBool,
     /// The maximum duration of a flush, in milliseconds.
     pub flush_ms: AtomicU64,
@@ -56,7 +58,7 @@ pub struct Machine {
     pub flushes_until_ms: AtomicU64,
     /// How many times the machine's connections have been reset.
     pub resets: AtomicU64,
-    /// The offset of the wall clock, in nanoseconds.
+    /// The offset of this machine's wall clock from simulated time, in nanoseconds.
     pub clock_skew: AtomicI64,
 }
 
@@ -69,7 +71,7 @@ pub enum MachineRequest {
     Wipe,
 }
 
-/// Dial counts by node and address.
+/// The number of connection attempts, keyed by source node and destination address.
 type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 
 /// The shared state of one run.
@@ -77,7 +79,7 @@ type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 pub struct Stage {
     current: AtomicUsize,
     pub machines: [Machine; NODES_MAX],
-    /// How many machines this run has.
+    /// The number of machines in this run.
     count: AtomicUsize,
     pub calls: Mutex<Vec<Call>>,
     /// The invariant violations found so far.
@@ -85,14 +87,14 @@ pub struct Stage {
     pub ledger: Mutex<Ledger>,
     /// Every unlock key that the operator was shown, oldest first.
     pub unlock_keys: Mutex<Vec<String>>,
-    /// Every call that the operator has made.
+    /// Handles to the tasks that run the operator's calls to the daemons.
     pub commands: Mutex<Vec<AbortHandle>>,
-    /// The commands that succeeded, and how often.
+    /// The number of times that each command succeeded, keyed by command name.
     pub succeeded: Mutex<BTreeMap<&'static str, u64>>,
     /// A logical clock that orders the clients' calls.
     moments: AtomicU64,
     pub values: AtomicU64,
-    /// How many writes were acknowledged.
+    /// The number of client writes that have been acknowledged.
     pub acknowledged: AtomicU64,
     /// Whether clients are making calls.
     pub has_clients: AtomicBool,
@@ -100,9 +102,10 @@ pub struct Stage {
     pub has_active_fault: AtomicBool,
     /// Whether fault injection is paused until the operator's current command finishes.
     pub are_faults_paused: AtomicBool,
-    /// The time until which a connection may still be dead because of dropped packets.
+    /// The simulated time after which no connection can still be stalled by dropped packets, in
+    /// milliseconds.
     pub lossy_until_ms: AtomicU64,
-    /// The current simulated second, and the number of dials in it by node and address.
+    /// The current simulated second, and the connection attempts made during that second.
     dials: Mutex<(u64, Dials)>,
     trace: Mutex<Trace>,
     prints_logs: bool,
@@ -156,12 +159,12 @@ impl Stage {
         0..self.count()
     }
 
-    /// Returns the next machine, wrapping around.
+    /// Returns the index of the machine after `node`, wrapping around to the first machine.
     pub fn after(&self, node: usize) -> usize {
         (node + 1) % self.count()
     }
 
-    /// Returns a random machine.
+    /// Returns the index of a random machine.
     pub fn any(&self) -> usize {
         usize::try_from(below(self.count() as u64)).expect("the index fits in usize")
     }
@@ -171,7 +174,7 @@ impl Stage {
         Some(self.current.load(Ordering::Relaxed)).filter(|node| *node != NO_NODE)
     }
 
-    /// Adds an event to the trace, which is identical for two runs of one seed.
+    /// Adds an event to the trace. Two runs with the same seed must produce identical traces.
     pub fn note(&self, what: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
@@ -204,7 +207,8 @@ impl Stage {
         lock(&self.wrong).push(what);
     }
 
-    /// Counts a dial. If a node redials without pausing, records a violation and returns `false`.
+    /// Counts a connection attempt. If the node is reconnecting too often, records a violation and
+    /// returns `false`.
     pub fn may_dial(&self, addr: SocketAddr) -> bool {
         let second = coffer_fate::now() / 1_000_000_000;
         let mut dials = lock(&self.dials);
@@ -239,7 +243,7 @@ impl Stage {
         self.nodes().filter(|node| self.manager(*node).is_some()).collect()
     }
 
-    /// Returns the machine whose disk belongs to a node.
+    /// Returns the machine whose disk holds the state of node `id`.
     pub fn machine_of(&self, id: NodeId) -> Option<usize> {
         self.nodes().find(|node| *lock(&self.machines[*node].id) == Some(id))
     }
@@ -261,7 +265,7 @@ impl Stage {
     }
 }
 
-/// Returns a random number below a bound.
+/// Returns a random number less than `bound`.
 pub fn below(bound: u64) -> u64 {
     coffer_fate::number() % bound
 }
@@ -284,7 +288,7 @@ pub fn now_ms() -> u64 {
     coffer_fate::now() / 1_000_000
 }
 
-/// Returns `true` with a probability of one in the given number.
+/// Returns `true` with a probability of `1 / times`.
 pub fn once_in(times: u64) -> bool {
     below(times) == 0
 }

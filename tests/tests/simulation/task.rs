@@ -33,7 +33,7 @@ pub async fn pause(millis: u64) {
     until(|| now_ms() >= end).await;
 }
 
-/// Starts work in a node's process.
+/// Spawns `work` as a task on the runtime of a node's daemon.
 pub fn spawn<F>(node: usize, work: impl FnOnce(Arc<Daemon>) -> F) -> Outcome<JoinHandle<F::Output>>
 where
     F: Future<Output: Send> + Send + 'static,

@@ -16,7 +16,8 @@ pub struct Ledger {
     applied: u64,
     /// The newest membership known to be committed, and every later one, each with its log index.
     memberships: BTreeSet<(u64, Vec<VoterSet>)>,
-    /// For each Raft ID, its machine and the number of its cluster directory on that machine.
+    /// Maps each Raft ID to the machine that runs the member, and to the number that identifies the
+    /// member's cluster directory on that machine.
     places: BTreeMap<u64, (usize, Option<u64>)>,
     /// The last log index of each machine when it was last running.
     last_indexes: [u64; NODES_MAX],
@@ -46,7 +47,7 @@ impl Ledger {
         }
     }
 
-    /// Returns how many memberships have been seen.
+    /// Returns the number of Raft membership changes observed so far.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -62,7 +63,7 @@ impl Ledger {
         sets.filter(|set| !set.is_empty()).cloned().collect()
     }
 
-    /// Returns the machine that still has a voter's files.
+    /// Returns a voter's machine, or `None` if the voter's files no longer exist.
     pub fn machine_of(&self, raft_id: u64) -> Option<usize> {
         let (node, folder) = *self.places.get(&raft_id)?;
         (lock(&stage().machines[node].disk).cluster() == folder).then_some(node)

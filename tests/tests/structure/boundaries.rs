@@ -28,7 +28,8 @@ const EDGES: &[&str] = &[
     "vault/src/api/",
 ];
 
-/// The structure tests are exempt, because they must contain the strings that they search for.
+/// The directory of the structure tests. They are exempt from these rules, because they must
+/// contain the strings that they search for.
 const RULES: &[&str] = &["tests/tests/structure/"];
 
 /// Returns the lines outside `places` that match `is_named`.

@@ -7,7 +7,7 @@ mod lifecycle;
 mod login;
 mod noisy_neighbor;
 mod oidc;
-mod people;
+pub(crate) mod people;
 mod pipelines;
 mod policy;
 mod story;

@@ -25,7 +25,7 @@ use coffer_tests::cluster::{id, listed, voters};
 use coffer_tests::{Daemon, Node, wait_until};
 use prost::Message;
 
-/// A term far higher than any election in a test reaches.
+/// A Raft term far higher than any that a test's elections can reach.
 const FAR_TERM: u64 = 1_000_000;
 
 /// An empty request message.

@@ -111,7 +111,7 @@ fn an_engine_renews_its_certificate() {
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
     let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
-    let end = || inspect(&node, &id)["CertificateEnd"].as_u64().unwrap_or_default();
+    let end = || inspect(&node, &id)["CertificateExpiry"].as_u64().unwrap_or_default();
     let first = end();
     faketime::step(&node, 0);
     wait_until("the engine has a newer certificate", || end() > first + 70 * DAY.unsigned_abs());

@@ -21,7 +21,8 @@ use coffer_tests::disk::random::SeededRng;
 use history::Call;
 use wgl::Verdict;
 
-/// How long faults are injected in CI, with three and with five managers.
+/// How long faults are injected in CI with three managers. `SHORT_OF_FIVE` applies to five
+/// managers.
 const SHORT: Duration = Duration::from_secs(50);
 const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
 

@@ -34,7 +34,8 @@ fn lock(node: &Node) -> String {
     key_in(&run.stdout)
 }
 
-/// Submits a key, first waiting out the delay that follows a wrong one.
+/// Submits an unlock key, after waiting for the delay that the daemon imposes following a wrong
+/// key.
 fn try_unlock(node: &Node, key: &str) -> Run {
     let mut last = None;
     wait_until("another key may be tried", || {
@@ -86,7 +87,7 @@ fn docker(node: &Node, request: &str, body: &str) -> String {
     answer
 }
 
-/// Returns the request line of an update to the swarm's current version.
+/// Returns the HTTP request line for a swarm update, using the swarm's current version number.
 fn docker_update(node: &Node, query: &str) -> String {
     let shown = docker(node, "GET /swarm", "");
     let (_, index) =

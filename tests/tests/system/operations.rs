@@ -29,9 +29,9 @@ use machine::{Machine, Vote};
 use writers::Writes;
 
 const NODES: usize = 5;
-/// The number of commands, and of faults, in a CI run.
+/// The number of commands to run in CI. The same number of faults is injected.
 const SHORT_RUN: usize = 20;
-/// The time in which a running majority must accept a write.
+/// The time limit for a write to succeed once a majority of managers is running.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extra time on top of `WRITE_TIMEOUT`, for debug builds on a busy machine. The summary counts the
 /// writes that need it.
@@ -79,13 +79,13 @@ struct Episode {
     managers: Vec<(String, String)>,
     has_moved: bool,
     has_compromised_root: bool,
-    /// Whether a manager may still be leaving. Further faults could make it leave without a
-    /// majority.
+    /// Whether a manager may still be leaving the cluster. If so, further faults could make it
+    /// leave while no majority is available to record its departure.
     is_leaving: bool,
 }
 
 impl<'a> Cluster<'a> {
-    /// Starts three managers and a worker. The last node is in no cluster.
+    /// Forms a cluster of three managers and a worker. The last node does not join.
     fn form(nodes: &'a [Node], writes: &'a Writes, seed: u64) -> Self {
         let mut cluster = Self {
             machines: nodes.iter().map(Machine::new).collect(),
@@ -123,7 +123,8 @@ impl<'a> Cluster<'a> {
         self.settle();
     }
 
-    /// Runs a few commands back to back. Most bursts have faults during and between them.
+    /// Runs a burst of consecutive commands. In most bursts, faults are injected during and between
+    /// the commands.
     fn run_burst(&mut self) {
         let is_calm = self.random.below(4) == 0;
         for _ in 0..2 + self.random.below(3) {
@@ -139,7 +140,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Starts machines in random order until a majority runs, and waits for a write.
+    /// Starts machines in random order until a majority of voters is running, and then waits for a
+    /// write to succeed.
     fn check_majority_serves(&mut self) {
         while !self.has_majority() {
             let down = self
@@ -181,7 +183,7 @@ impl<'a> Cluster<'a> {
         down == 0 || self.count(|one| one.is_running() && one.vote == Vote::Yes) > down
     }
 
-    /// Returns whether a majority is missing in every voter set that could be active.
+    /// Returns whether every voter set that could be active lacks a running majority.
     fn lacks_majority(&self) -> bool {
         let running = self.count(|one| one.is_running() && one.vote != Vote::No);
         running <= self.count(|one| !one.is_running() && one.vote == Vote::Yes)

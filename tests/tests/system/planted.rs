@@ -25,8 +25,8 @@ struct Planted {
 }
 
 impl Planted {
-    /// Returns how long to watch for a violation. The wait is shorter without a bug, because there
-    /// is nothing to find.
+    /// Returns how long to watch for a violation. If no bug is enabled, returns the shorter
+    /// duration `sound`, because there is nothing to find.
     fn look_for(&self, sound: Duration) -> Duration {
         if self.bug.is_some() { WAIT_TIMEOUT } else { sound }
     }
@@ -47,7 +47,8 @@ impl Planted {
     }
 }
 
-/// Returns whether this build has planted bugs, and reports a skip if not.
+/// Returns whether this build includes the planted bugs. If it does not, reports the test as
+/// skipped.
 fn has_bugs() -> bool {
     if !cfg!(debug_assertions) {
         coffer_tests::skipped("needs planted bugs, which release builds do not have");
@@ -85,33 +86,34 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> V
     }
 }
 
-/// Each bug with the check that finds it, matching the table in `docs/notes/faults.md`.
+/// Maps each planted bug to the check that detects it. This must match the table in
+/// `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
 const FOUND_BY: [(&str, &str); 24] = [
     ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
-    ("flush-error-forgiven", "nothing_is_acknowledged_after_a_failed_flush"),
-    ("vote-answered-before-stored", "unpersisted_vote_cannot_elect_a_leader"),
-    ("vote-forgotten-at-restart", "raft_vote_survives_a_restart"),
+    ("flush-error-ignored", "nothing_is_acknowledged_after_a_failed_flush"),
+    ("vote-sent-before-persisted", "unpersisted_vote_cannot_elect_a_leader"),
+    ("vote-lost-at-restart", "raft_vote_survives_a_restart"),
     ("stale-read-by-old-leader", "partitioned_manager_serves_no_stale_reads"),
     ("stale-read-by-follower", "partitioned_manager_serves_no_stale_reads"),
-    ("sealed-without-its-place", "values_encrypted_by_an_older_version_still_decrypt"),
-    ("snapshot-without-newest", "snapshot_preserves_all_objects"),
+    ("sealed-without-associated-data", "values_encrypted_by_an_older_version_still_decrypt"),
+    ("snapshot-omits-newest", "snapshot_preserves_all_objects"),
     ("retry-applied-twice", "retried_request_is_applied_once"),
-    ("forwarded-caller-believed", "audit_names_the_manager_that_forwarded_a_call"),
-    ("version-number-used-again", "no_version_number_is_used_twice"),
-    ("damage-taken-for-torn-tail", "damaged_log_prevents_startup"),
+    ("forwarded-caller-trusted", "audit_names_the_manager_that_forwarded_a_call"),
+    ("version-number-reused", "no_version_number_is_used_twice"),
+    ("corruption-treated-as-torn-tail", "damaged_log_prevents_startup"),
     ("epoch-lost-at-restart", "values_decrypt_after_key_rotation_and_restart"),
-    ("removed-member-believed", "raft_calls_from_a_removed_manager_are_rejected"),
-    ("demoted-member-believed", "raft_calls_from_a_demoted_manager_are_rejected"),
-    ("name-not-looked-at", "duplicate_config_name_is_rejected"),
+    ("removed-member-trusted", "raft_calls_from_a_removed_manager_are_rejected"),
+    ("demoted-member-trusted", "raft_calls_from_a_demoted_manager_are_rejected"),
+    ("duplicate-name-check-skipped", "duplicate_config_name_is_rejected"),
     ("apply-differs-by-node", "all_managers_have_identical_state"),
     ("grant-outlives-granter", "colluding_users_cannot_gain_new_rights"),
-    ("use-of-new-grants-alone", "changing_a_service_requires_use_of_its_secrets"),
-    ("fold-forgotten", "access_explanations_agree_with_command_outcomes"),
-    ("rights-judged-at-the-door-alone", "command_fails_if_right_is_revoked_before_apply"),
-    ("demoted-voter-shut-out", "simulation_finds_planted_bugs"),
+    ("use-checked-only-for-new-grants", "changing_a_service_requires_use_of_its_secrets"),
+    ("case-folding-skipped", "access_explanations_agree_with_command_outcomes"),
+    ("rights-not-rechecked-at-apply", "command_fails_if_right_is_revoked_before_apply"),
+    ("demoted-voter-rejected", "simulation_finds_planted_bugs"),
     ("peer-key-used-too-early", "simulation_finds_planted_bugs"),
-    ("desired-role-taken-for-actual", "simulation_finds_planted_bugs"),
+    ("desired-role-treated-as-actual", "simulation_finds_planted_bugs"),
 ];
 
 #[cfg(debug_assertions)]

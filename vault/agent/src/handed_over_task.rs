@@ -87,9 +87,9 @@ impl SavedBackend {
             Self::Shared(id) => FilesKind::Shared(id.number()),
             Self::Dedicated { alone: ExclusiveOwner { id, uid, gid }, key, offered } => {
                 let (id, key) = (id.number(), key.to_vec());
-                FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered })
+                FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered })
             }
-            Self::Memory => FilesKind::Memory(wire::Nothing {}),
+            Self::Memory => FilesKind::Memory(wire::Empty {}),
         };
         wire::TaskFiles { kind: Some(kind) }
     }
@@ -98,7 +98,7 @@ impl SavedBackend {
         let tree = |number: u64| SubtreeId::from_random(number.to_le_bytes());
         Ok(match message.kind.ok_or(DecodeError)? {
             FilesKind::Shared(id) => Self::Shared(tree(id)),
-            FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
+            FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
                 let key = key.try_into().map_err(|_| DecodeError)?;
                 Self::Dedicated { alone: ExclusiveOwner { id: tree(id), uid, gid }, key, offered }
             }
@@ -151,8 +151,8 @@ impl SavedTaskRecord {
             init_pid: self.init_pid,
             uid: self.uid,
             seen: *seen,
-            is_well: *is_healthy,
-            unwell: unhealthy.clone(),
+            is_healthy: *is_healthy,
+            unhealthy: unhealthy.clone(),
             facts: self.facts.as_deref().map(facts_to),
             node_id: self.here.node_id.clone(),
             hostname: self.here.hostname.clone(),
@@ -191,8 +191,8 @@ impl SavedTaskRecord {
         let versions = TaskVersions {
             seen: message.seen,
             files: spec.grants.iter().enumerate().map(file).collect(),
-            is_healthy: message.is_well,
-            unhealthy: message.unwell,
+            is_healthy: message.is_healthy,
+            unhealthy: message.unhealthy,
             values,
         };
         Ok(Self {

@@ -25,7 +25,7 @@ impl AgentHandle {
         let node_id = role.node_id();
         let (role, roles) = watch::channel(Some(role));
         let (stop, stopped) = watch::channel(false);
-        let task = runtime.spawn(super::serve((node_id, roles), setup, held, stopped));
+        let task = runtime.spawn(super::serve(node_id, roles, setup, held, stopped));
         Self { role, stop, task }
     }
 

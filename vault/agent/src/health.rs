@@ -42,7 +42,8 @@ pub(super) fn of_image(check: &Value) -> Option<Health> {
 /// through their engine.
 pub(super) fn watch(
     health: Option<Health>,
-    (prober, engine): (Prober, Option<Engine>),
+    prober: Prober,
+    engine: Option<Engine>,
     was_healthy: bool,
 ) -> watch::Receiver<HealthState> {
     let is_healthy = was_healthy || health.is_none();

@@ -107,7 +107,8 @@ struct Agent {
 
 /// Runs the node's tasks, across any role changes, until `stop` is set. Then stops them.
 async fn serve(
-    (node_id, mut roles): (NodeId, RoleReceiver),
+    node_id: NodeId,
+    mut roles: RoleReceiver,
     setup: AgentSetup,
     held: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,

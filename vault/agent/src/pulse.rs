@@ -1,5 +1,6 @@
-//! Detects when the secrets file system is aborted from outside. Detecting a hung daemon is left to
-//! the supervisor, because a request to its own file system could make a hung process unkillable.
+//! Detects when the secrets file system is aborted from outside. The supervisor detects a hung
+//! daemon. The daemon does not probe its own file system, because a pending request could make it
+//! unkillable if it hangs.
 
 use std::io;
 use std::sync::Weak;

@@ -181,9 +181,9 @@ impl Job {
     ) {
         let id = self.task;
         let engine = self.containers.as_ref().map(|containers| containers.engine.clone());
-        let asked = (running.prober(), engine);
         // The previous daemon may already have found the task healthy.
-        let mut health = health::watch(self.spec.health.clone(), asked, versions.is_healthy);
+        let mut health =
+            health::watch(self.spec.health.clone(), running.prober(), engine, versions.is_healthy);
         versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
         let init_pid = running.init_pid();
         self.keep(&versions, &delivered, init_pid, task_fds.as_ref());
@@ -197,7 +197,7 @@ impl Job {
         }
         let exit = loop {
             let keep = |versions: &TaskVersions| {
-                self.keep(versions, &delivered, init_pid, task_fds.as_ref())
+                self.keep(versions, &delivered, init_pid, task_fds.as_ref());
             };
             tokio::select! {
                 exit = running.wait() => break exit,

@@ -384,7 +384,7 @@ impl Volumes {
             match ledger.save(path) {
                 Ok(()) => *saved = ledger,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot save the list of secret versions that containers and units use")
+                    tracing::warn!(%error, "cannot save the list of secret versions that containers and units use");
                 }
             }
         }

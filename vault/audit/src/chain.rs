@@ -125,7 +125,8 @@ impl Chain {
     pub(super) fn open(
         place: log::LogLocation,
         key: LogKey,
-        (fault, pulse): (fn(&Fault), Pulse),
+        fault: fn(&Fault),
+        pulse: Pulse,
         show: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let (entropy, fault) =

@@ -64,7 +64,7 @@ impl AuditDirectory {
             return self.open_folder(log, log.name(), show);
         }
         let pulse = log.of(&self.pulses).clone();
-        Chain::open(self.place.clone(), self.key.clone(), (self.fault, pulse), show)
+        Chain::open(self.place.clone(), self.key.clone(), self.fault, pulse, show)
     }
 
     pub(super) fn has_rescued(&self, log: Log) -> Result<bool, LogError> {
@@ -93,7 +93,7 @@ impl AuditDirectory {
         };
         let context = [&self.key.context, name.as_bytes()].concat();
         let (key, pulse) = (LogKey { context, ..self.key.clone() }, log.of(&self.pulses).clone());
-        Chain::open(place, key, (self.fault, pulse), show)
+        Chain::open(place, key, self.fault, pulse, show)
     }
 }
 

@@ -12,18 +12,18 @@ pub fn code_of(refusal: &Refusal) -> Code {
         | Refusal::NoPreviousSpec { .. }
         | Refusal::LastManager
         | Refusal::QuorumLoss
-        | Refusal::DemotionUnderWay { .. }
+        | Refusal::DemotionInProgress { .. }
         | Refusal::NodeIsManager { .. }
         | Refusal::NodeIsNotDown { .. }
         | Refusal::NodeIsEngine { .. }
         | Refusal::RoleChanged { .. }
-        | Refusal::KeyEnded { .. }
-        | Refusal::TokenWorthless { .. }
+        | Refusal::KeyRetired { .. }
+        | Refusal::TokenInvalid { .. }
         | Refusal::NoCluster
         | Refusal::NoPrevious { .. }
         | Refusal::VersionNeeded { .. }
         | Refusal::VersionHeld { .. }
-        | Refusal::LabelsTooMany { .. }
+        | Refusal::TooManyLabels { .. }
         | Refusal::Root(
             RootRefusal::Running
             | RootRefusal::Exhausted
@@ -43,7 +43,7 @@ pub fn code_of(refusal: &Refusal) -> Code {
         | Refusal::NumberTaken
         | Refusal::TokenChanges
         | Refusal::Root(RootRefusal::Signer) => Code::Unavailable,
-        Refusal::NodesTooMany { .. } | Refusal::TokensTooMany { .. } => Code::ResourceExhausted,
+        Refusal::TooManyNodes { .. } | Refusal::TooManyTokens { .. } => Code::ResourceExhausted,
         Refusal::RootOnly { .. } => Code::PermissionDenied,
         Refusal::Access(refusal) => match refusal.kind {
             RefusalKind::Unauthenticated => Code::Unauthenticated,
@@ -53,7 +53,7 @@ pub fn code_of(refusal: &Refusal) -> Code {
             RefusalKind::Full => Code::ResourceExhausted,
         },
         Refusal::Ambiguous { .. }
-        | Refusal::NodesAlike { .. }
+        | Refusal::AmbiguousNode { .. }
         | Refusal::NoLabel { .. }
         | Refusal::KeyTaken
         | Refusal::InUse { .. }

@@ -21,7 +21,7 @@ const CAPACITY_DIVISOR: u64 = 2;
 /// The rescue log's minimum capacity. It equals eight files, because space is freed a whole file at
 /// a time.
 const CAPACITY_MIN: u64 = 16 << 20;
-/// One caller's share is the rescue log's capacity divided by this.
+/// Each caller may use at most `1 / CALLER_SHARE` of the rescue log's capacity.
 const CALLER_SHARE: u64 = 8;
 /// The number of records to hold in memory at a time.
 const RECORDS_AT_ONCE: u64 = 1_024;

@@ -126,7 +126,7 @@ struct ServiceLines {
 impl OpenDetails {
     /// Creates the details of a permitted open of a secret version in a task's files. The process
     /// is left unidentified.
-    pub fn new((task, service): (TaskId, ServiceId), held: HeldVersion) -> Self {
+    pub fn new(task: TaskId, service: ServiceId, held: HeldVersion) -> Self {
         let (object, version) = (held.object.to_string(), held.version.into());
         let (program, reader, gap) = Default::default();
         let (service, pid, uid) = (Some(service), 0, SEVERAL_USERS);
@@ -245,8 +245,12 @@ impl OpenLog {
 
     /// Records that opens of these versions may be missing, and why.
     pub fn gaps(&self, of: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
+        let (task, service) = of;
         for held in versions {
-            self.record(OpenDetails { gap: reason.to_owned(), ..OpenDetails::new(of, *held) });
+            self.record(OpenDetails {
+                gap: reason.to_owned(),
+                ..OpenDetails::new(task, service, *held)
+            });
         }
     }
 

@@ -199,7 +199,7 @@ fn filters_work_in_both_directions_and_after_restart() {
 }
 
 #[test]
-fn query_skips_runs_that_cannot_match() {
+fn query_skips_record_ranges_that_cannot_match() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
     audit.record_applied(

@@ -1,6 +1,6 @@
-//! Access control (see `docs/how-to/access.md`). A binding grants a role over a set of names, and
-//! `Rights` makes every access decision. The rights needed for each command are defined in
-//! `state/needs`, and those for each API call in `calls`.
+//! Access control (see `docs/how-to/access.md`). A binding grants a role on all objects whose names
+//! match a pattern, and `Rights` makes every access decision. `state/needs` defines the rights that
+//! each command requires, and `calls` defines those that each API call requires.
 
 mod approval;
 mod batch;

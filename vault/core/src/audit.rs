@@ -19,8 +19,8 @@ pub const DAY_SECS: u64 = 86_400;
 /// How long to keep warning about lost audit records. The warning cannot be dismissed, because an
 /// attacker could then dismiss it too.
 const FINDING_WARNING_SECS: u64 = 7 * DAY_SECS;
-/// The maximum number of findings to keep, enough for one of each kind for every log of seven
-/// managers.
+/// The maximum number of findings to keep. In a cluster of seven managers, this is enough for one
+/// finding of each kind for every audit log.
 const FINDINGS_MAX: usize = 64;
 
 /// One of a manager's audit logs. They are separate so that a flood of one kind of record cannot
@@ -105,7 +105,7 @@ pub struct Report {
 /// A way in which records that should have been retained were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The chain once reached this record, but now ends before it.
+    /// The chain was truncated: it used to include this record number, but now ends earlier.
     Cut(u64),
     /// This record or an earlier one was modified.
     Rewritten(u64),
@@ -131,8 +131,10 @@ impl Report {
     pub fn losses(
         &self,
         log: Log,
-        (known, known_at): (&Chain, Timestamp),
-        (keep_secs, now): (u64, Timestamp),
+        known: &Chain,
+        known_at: Timestamp,
+        keep_secs: u64,
+        now: Timestamp,
     ) -> Vec<Loss> {
         let (chain, number) = (&self.chain, known.head.number);
         let mut losses = Vec::new();
@@ -210,8 +212,8 @@ impl Heads {
         self.managers.get(&node.id).filter(|known| Some(known.raft_id) == node.raft_id)
     }
 
-    /// Returns the longest retention period of any manager, so that a single manager cannot shorten
-    /// it unnoticed.
+    /// Returns the longest retention period of any manager. Using the longest prevents one manager
+    /// from hiding dropped records by shortening its own retention period.
     pub fn keep_secs(&self) -> u64 {
         self.managers.values().map(|one| one.keep_secs).max().unwrap_or(0)
     }
@@ -233,8 +235,13 @@ impl Heads {
                 return;
             }
             for log in Log::ALL {
-                let before = (log.of(&known.chains), known.at);
-                let losses = log.of(reports).losses(log, before, (self.keep_secs(), at));
+                let losses = log.of(reports).losses(
+                    log,
+                    log.of(&known.chains),
+                    known.at,
+                    self.keep_secs(),
+                    at,
+                );
                 self.keep(node, log, &losses, at);
             }
         }
@@ -299,7 +306,7 @@ mod tests {
             ("unexpired records dropped", report(20, 36, 60, head(50, 1)), Some(Loss::Dropped(20))),
             ("restarted and backdated", report(51, 0, 60, head(50, 0)), Some(Loss::Dropped(51))),
         ] {
-            let losses = |log| report.losses(log, (&known, day(399)), (365 * DAY_SECS, day(400)));
+            let losses = |log| report.losses(log, &known, day(399), 365 * DAY_SECS, day(400));
             assert_eq!(losses(Log::Changes), Vec::from_iter(expected), "{what}");
             let of_calls = expected.filter(|loss| !matches!(loss, Loss::Dropped(_)));
             assert_eq!(losses(Log::Calls), Vec::from_iter(of_calls), "{what}");

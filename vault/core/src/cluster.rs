@@ -24,7 +24,7 @@ use crate::id::{ClusterId, ObjectId};
 use crate::keys::seal::{Kind, SealContext, Sealed, SealedAt};
 use crate::secret::Meta;
 
-/// The cluster-wide record, which is the first thing that the managers agree on.
+/// The cluster-wide record. It is the first object that is stored when a cluster is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub id: ClusterId,
@@ -71,7 +71,7 @@ pub struct ApiRoot {
     pub certificate: String,
     pub key: Sealed,
     /// Whether a manager that held the key has since been removed or demoted.
-    pub is_known_to_former: bool,
+    pub is_known_to_former_manager: bool,
 }
 
 /// A root CA that signs certificates.
@@ -262,10 +262,10 @@ mod tests {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
         };
-        let change = change.map(|(manner, phase)| {
-            let (from, to) = if manner == RotationMode::Reversed { (NEW, OLD) } else { (OLD, NEW) };
+        let change = change.map(|(mode, phase)| {
+            let (from, to) = if mode == RotationMode::Reversed { (NEW, OLD) } else { (OLD, NEW) };
             Box::new(Change {
-                rotation: Rotation { id: 1, from, to, manner, phase, since_secs: 0 },
+                rotation: Rotation { id: 1, from, to, mode, phase, since_secs: 0 },
                 options: Options { grace_secs: 30, is_for_all: false },
                 generation: NEW,
                 certificate: "new".into(),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn each_phase_has_the_right_signer_links_and_bundle() {
+    fn rotation_phase_determines_signer_chain_and_trust_bundle() {
         use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
         use RotationMode::{Careful, Compromised, Reversed};
         let earlier = &["a", "b", "c"][..];

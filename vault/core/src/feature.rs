@@ -58,7 +58,7 @@ impl fmt::Display for Level {
 /// The error for a command that needs a higher feature level than the cluster has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this needs feature level {needed}, and the cluster is at level {level}. The level increases automatically once every manager runs a version of cofferd that supports it"
+    "this operation requires feature level {needed}, but the cluster is at level {level}. The level increases automatically once every manager runs a version of cofferd that supports it"
 )]
 pub struct LevelTooLow {
     pub needed: Level,
@@ -70,7 +70,8 @@ pub fn permit(needed: Level, level: Level) -> Result<(), LevelTooLow> {
     if needed > level { Err(LevelTooLow { needed, level }) } else { Ok(()) }
 }
 
-/// Returns the highest level that every member supports, but never less than the current one.
+/// Returns the highest feature level that every member supports, or the current level if that is
+/// higher.
 pub fn next_level(current: Level, members: &[Level]) -> Level {
     members.iter().copied().min().map_or(current, |least| least.max(current))
 }
@@ -102,6 +103,7 @@ mod tests {
             assert_eq!(permit(Level(needed), Level(level)).is_ok(), may, "{needed} at {level}");
         }
         let refused = permit(Level(2), Level(1)).unwrap_err().to_string();
-        assert!(refused.starts_with("this needs feature level 2, and the cluster is at level 1."));
+        let expected = "this operation requires feature level 2, but the cluster is at level 1.";
+        assert!(refused.starts_with(expected));
     }
 }

@@ -40,9 +40,9 @@ pub struct ManagerFacts {
     pub matched: Option<u64>,
     /// The time since this manager last responded. Known only on the leader.
     pub silent_ms: Option<u64>,
-    /// Whether the reporting manager just called this one and got no response.
+    /// Whether this manager just failed to respond to a call from the reporting manager.
     pub has_missed_call: bool,
-    pub certificate_end_secs: u64,
+    pub certificate_expiry_secs: u64,
     /// The lifetime of this manager's certificate, or the currently configured lifetime if that is
     /// shorter.
     pub certificate_lifetime_secs: u64,
@@ -67,7 +67,7 @@ impl ManagerFacts {
     /// Returns the time after which the manager's certificate is overdue for renewal.
     pub fn certificate_late_secs(&self) -> u64 {
         let share = self.certificate_lifetime_secs.saturating_mul(15).div_euclid(100);
-        self.certificate_end_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
+        self.certificate_expiry_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
     }
 }
 
@@ -91,7 +91,7 @@ pub struct Facts {
     pub membership_view: MembershipView,
     pub last_index: u64,
     pub managers: Vec<ManagerFacts>,
-    pub root_end_secs: u64,
+    pub root_expiry_secs: u64,
     pub disk_free: u64,
     pub disk_reserve: u64,
     pub disk_hangs: bool,
@@ -99,7 +99,7 @@ pub struct Facts {
     pub memory_budget: u64,
     /// Whether any values still need to be re-encrypted under the newest data key.
     pub is_rotating: bool,
-    /// Whether autolock is on, so that a silent manager may be waiting for the unlock key.
+    /// Whether autolock is on. If it is, an unresponsive manager may be waiting for the unlock key.
     pub has_autolock: bool,
     pub is_unlock_key_pending: bool,
     /// When the cluster was created.
@@ -268,7 +268,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     for manager in &facts.managers {
-        let left = manager.certificate_end_secs.saturating_sub(facts.now_secs);
+        let left = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
         if facts.now_secs > manager.certificate_late_secs() {
             let name = &manager.hostname;
             all.push(warning(
@@ -282,7 +282,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             ));
         }
     }
-    let left = facts.root_end_secs.saturating_sub(facts.now_secs);
+    let left = facts.root_expiry_secs.saturating_sub(facts.now_secs);
     if left < ROOT_WARN_SECS {
         all.push(warning(
             left == 0,
@@ -321,7 +321,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         let (host, reason) = (host(failed.node), &failed.reason);
         all.push(warning(
             false,
-            format!("the last backup failed on {host} ({} in a row): {reason}", failed.in_a_row),
+            format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
             format!("check the backup directory on {host}; the backup is retried automatically"),
         ));
     }
@@ -435,7 +435,7 @@ fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
     }
     let named = late.iter().take(CERTIFICATES_SHOWN);
     let named: Vec<String> =
-        named.map(|(end_secs, object)| format!("{object} on {}", day(*end_secs))).collect();
+        named.map(|(expiry_secs, object)| format!("{object} on {}", day(*expiry_secs))).collect();
     let more = match late.len().saturating_sub(CERTIFICATES_SHOWN) {
         0 => String::new(),
         more => format!(" and {more} more"),

@@ -17,8 +17,9 @@ pub struct IdError;
 pub struct ObjectId([u8; LEN]);
 
 impl ObjectId {
-    /// Creates an ID with about 129 random bits. It sets the entropy's top bit, encodes the result
-    /// in base 36, and drops the first digit, which that bit makes predictable.
+    /// Creates an ID with about 129 random bits. This sets the entropy's top bit and encodes the
+    /// result in base 36. The first digit is dropped, because setting that bit makes it
+    /// predictable.
     pub fn from_entropy(mut entropy: [u8; ENTROPY_BYTES]) -> Self {
         if let Some(first) = entropy.first_mut() {
             *first |= 0x80;

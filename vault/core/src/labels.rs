@@ -19,8 +19,8 @@ pub enum LabelsError {
 
 static NONE: BTreeMap<String, String> = BTreeMap::new();
 
-/// Key-value pairs, ordered by key. Most objects have no labels, so an empty set takes only one
-/// word.
+/// Key-value pairs, ordered by key. Most objects have no labels, so an empty set is only the size
+/// of a pointer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels(
     /// The labels. An empty map is stored as `None`.

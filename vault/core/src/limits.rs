@@ -9,12 +9,12 @@ use crate::token_bucket::Rate;
 pub const SECRET_BYTES_END: usize = 512_000;
 /// The exclusive upper bound on a config's size, as in Swarm.
 pub const CONFIG_BYTES_END: usize = 1_024_000;
-/// Swarm's limit for the name of a secret or config.
+/// The maximum length of a secret or config name, as in Swarm.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Swarm's limit for the name of a service: one DNS label.
+/// The maximum length of a service name, as in Swarm. The name must fit in one DNS label.
 pub const SERVICE_NAME_BYTES_MAX: usize = 63;
-/// The maximum total size of an object's labels. Swarm's only limit is its 1.5 MiB transaction
-/// size. List pages have a separate size limit.
+/// The maximum total size of an object's labels. Swarm limits labels only through its 1.5 MiB
+/// transaction size. List pages have a separate size limit.
 pub const LABEL_BYTES_MAX: usize = 256 * 1024;
 /// The maximum size of a request or response. This is gRPC's usual limit, and at least twice the
 /// largest value.
@@ -26,13 +26,12 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 /// secrets directory is listed in a single pass.
 pub const GRANTS_MAX: usize = 1_000;
 /// The maximum number of arguments, environment entries or labels in a service, each counted
-/// separately. A service and its earlier task specs are read as one record, so each part needs a
-/// limit.
+/// separately. A service and its earlier task specs are read as one record, so these lists must be
+/// limited to keep that record small.
 pub const SERVICE_ENTRIES_MAX: usize = 5_000;
 /// The maximum length of each list in a container's options, such as its mounts or ports.
 pub const CONTAINER_ENTRIES_MAX: usize = 100;
-/// The maximum length of a network name or alias. It comfortably fits a stack name plus another
-/// name.
+/// The maximum length of a network name or alias. It leaves room for a stack name as a prefix.
 pub const NETWORK_NAME_BYTES_MAX: usize = 128;
 /// The smallest CPU limit for a container: a thousandth of a CPU, as in Swarm.
 pub const NANO_CPUS_MIN: u64 = 1_000_000;
@@ -56,16 +55,18 @@ pub const SUBJECT_BINDINGS_MAX: usize = 100;
 pub const IDENTITY_GROUPS_MAX: usize = 32;
 /// The maximum number of logins, such as SSH keys and local users, per identity.
 pub const IDENTITY_LOGINS_MAX: usize = 16;
-/// The maximum number of sessions per identity. Beyond this, the oldest is revoked.
+/// The maximum number of sessions per identity. If a login exceeds this limit, the identity's
+/// oldest session is revoked.
 pub const IDENTITY_SESSIONS_MAX: usize = 50;
-/// The maximum number of sessions across all identities. This many take about 10 MB of memory.
+/// The maximum number of sessions across all identities. At this limit, sessions use about 10 MB of
+/// memory.
 pub const SESSIONS_MAX: usize = 50_000;
 /// The lifetime of a person's session: one working day.
 pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
-/// The lifetime of a pipeline's or other program's session, long enough for one job.
+/// The lifetime of a session for a program, such as a CI pipeline. It is long enough for one job.
 pub const PROGRAM_SESSION_NS: u64 = 3_600 * 1_000_000_000;
-/// The maximum number of program sessions, counted separately from user sessions. Beyond this, the
-/// identity with the most sessions loses its oldest.
+/// The maximum number of program sessions, counted separately from user sessions. If a login
+/// exceeds this limit, the identity with the most sessions loses its oldest session.
 pub const PROGRAM_SESSIONS_MAX: usize = 50_000;
 /// The maximum number of JWT issuers. Each login scans all of them.
 pub const ISSUERS_MAX: usize = 64;
@@ -81,10 +82,11 @@ pub const ISSUER_CA_BYTES_MAX: usize = 16 << 10;
 pub const ISSUER_RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of claims in one login.
 pub const LOGIN_CLAIMS_MAX: usize = 8;
-/// The maximum length of a claim name, claim value or provider group. This is the OpenID Connect
-/// limit for `sub`.
+/// The maximum length of a claim name, a claim value, or a group name from an identity provider. It
+/// matches the OpenID Connect limit for the `sub` claim.
 pub const CLAIM_BYTES_MAX: usize = 255;
-/// The maximum number of tokens per identity. With two, a token can be replaced without downtime.
+/// The maximum number of tokens per identity. Allowing two lets a token be replaced without
+/// downtime.
 pub const IDENTITY_TOKENS_MAX: usize = 2;
 /// The default lifetime of a program's token.
 pub const ACCESS_TOKEN_NS: u64 = 90 * 86_400 * 1_000_000_000;
@@ -98,29 +100,33 @@ pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
 /// The lifetime of a login challenge. It leaves time to type a passphrase or touch a key, but makes
 /// signatures prepared in advance useless.
 pub const CHALLENGE_SECS: u64 = 120;
-/// The rate limit on value reads, per person and manager. At this rate, filling the reads audit log
-/// takes days.
+/// The rate limit for each person's reads of stored values, enforced separately by each manager. At
+/// this rate, it takes days to fill the audit log that records reads.
 pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
-/// The rate limit on logins, per person and manager. It also applies to each JWT, so that a job
-/// that logs in repeatedly cannot lock out other jobs.
+/// The login rate limit for each person, enforced separately by each manager. The same limit
+/// applies to each JWT, so that a job that logs in repeatedly cannot lock out other jobs.
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
-/// The rate limit on logins per program and manager, which matches the limit on reads.
+/// The login rate limit for each program, enforced separately by each manager. It equals the read
+/// limit.
 pub const PROGRAM_LOGINS: Rate = READS;
-/// The rate limit on guessing a value, per person and manager. A call counts as a guess if it
-/// compares a value with the current one, finds no match, and changes nothing.
+/// The rate limit for each person's attempts to guess a stored value, enforced separately by each
+/// manager. A call counts as a guess if it compares a value with the current one, finds no match,
+/// and changes nothing.
 pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
 /// The default limit on a command task's processes and threads. It is more than normal programs
 /// need, but too low for a task to overload a node.
 pub const TASK_PIDS_DEFAULT: u64 = 4_096;
 /// The minimum memory that command tasks must leave for the daemon and the system.
 pub const TASKS_MEMORY_LEFT_BYTES: u64 = 512 << 20;
-/// The maximum number of members in one group change. The audit log records all of them.
+/// The maximum number of members that one call can add to or remove from a group. It is limited
+/// because the audit log records every member's name.
 pub const GROUP_CHANGE_MAX: usize = 100;
 /// How long an access request waits for approval.
 pub const ACCESS_REQUEST_NS: u64 = 3_600 * 1_000_000_000;
-/// The maximum number of access requests in the last hour, open or closed, per identity and in
-/// total.
+/// The maximum number of access requests that one identity can make in an hour. Both open and
+/// closed requests count.
 pub const IDENTITY_REQUESTS_MAX: usize = 10;
+/// The maximum number of access requests that all identities together can make in an hour.
 pub const ACCESS_REQUESTS_MAX: usize = 5_000;
 /// The longest duration that an access request can ask for. Longer access must be granted directly.
 pub const REQUESTED_DAYS_MAX: u64 = 30;
@@ -128,13 +134,15 @@ pub const REQUESTED_DAYS_MAX: u64 = 30;
 pub const REASON_BYTES_MAX: usize = 200;
 /// The maximum size of a policy file, which must fit in one call.
 pub const POLICY_FILE_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// The maximum number of changes in one policy apply, and the maximum size of their description.
-/// The description must fit in one audit record.
+/// The maximum number of changes that applying one policy file can make.
 pub const PLAN_CHANGES_MAX: usize = 1_000;
+/// The maximum size of the description of a policy file's changes. The description must fit in one
+/// audit record.
 pub const PLAN_BYTES_MAX: usize = 60_000;
-/// The maximum number of values in one read. The audit log lists all of them.
+/// The maximum number of values that one call can read. It is limited because the audit log lists
+/// every value that was read.
 pub const READ_VALUES_MAX: usize = 1_000;
-/// The first user ID reserved for tasks. IDs from here up never belong to a person.
+/// The first user ID reserved for tasks. This ID and all higher IDs never belong to a person.
 pub const TASK_USERS_FIRST: u32 = 1_879_048_192;
 /// The default number of objects per list page.
 pub const PAGE_DEFAULT: usize = 100;
@@ -144,15 +152,16 @@ pub const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const PAGE_MAX: usize = 1_000;
 /// The maximum length of a file name under `/run/secrets`, which is the file system's own limit.
 pub const TARGET_BYTES_MAX: usize = 255;
-/// The maximum directory depth of a target. Each directory costs three file system nodes per task.
+/// The maximum directory depth of a secret's or config's target path. Each directory uses three
+/// file system nodes in every task.
 pub const TARGET_DEPTH_MAX: usize = 8;
 /// The maximum nesting depth of a template. Each level uses stack space.
 pub const TEMPLATE_DEPTH_MAX: usize = 100;
 /// The maximum number of bytes processed while rendering one task's templates. It is about 60 times
 /// the size of the largest config, and takes under a second to process.
 pub const TEMPLATE_WORK_MAX: usize = 64 << 20;
-/// How many bytes of template work may be done on a shared thread. Templates that need more are
-/// rendered on a separate thread.
+/// The maximum number of bytes processed while rendering templates on a shared thread. Templates
+/// that exceed it are rendered on a separate thread.
 pub const TEMPLATE_QUICK_WORK_MAX: usize = 1 << 20;
 /// The number of responses cached so that a retried request takes effect only once.
 pub const REQUESTS_KEPT: usize = 4_096;
@@ -169,16 +178,17 @@ pub const VERSIONS_KEPT_DEFAULT: u32 = 5;
 pub const VERSIONS_KEPT_MAX: u32 = 100;
 /// The maximum number of version labels per object, including the three built-in ones.
 pub const VERSION_LABELS_MAX: usize = 32;
-/// The maximum number of objects in one batch, about 4 MiB of minimal requests.
+/// The maximum number of objects in one batch. Even with the smallest requests, a full batch is
+/// about 4 MiB.
 pub const BATCH_MAX: usize = 10_000;
 /// The default memory budget for secrets, configs and services. A manager with 2 GiB can hold this
 /// much while writing a snapshot.
 pub const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
-/// The default percentage of the memory budget and the task limit that one team may use, leaving
-/// room for three more.
+/// The default percentage of the memory budget and the task limit that one team may use. It leaves
+/// room for three more teams.
 pub const PREFIX_SHARE_DEFAULT: u8 = 25;
-/// How much data one command re-encrypts during a data key rotation, which is a few milliseconds of
-/// work.
+/// How many bytes one command re-encrypts during a data key rotation. Re-encrypting this much takes
+/// a few milliseconds.
 pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
 /// The number of events retained for watchers that reconnect.
 pub const EVENTS_KEPT: usize = 100_000;
@@ -195,12 +205,12 @@ pub const DISK_HANGS_AFTER: Duration = Duration::from_secs(1);
 pub const DISK_LOST_AFTER: Duration = Duration::from_secs(30);
 /// The default delay before an exited task is replaced, as in Swarm.
 pub const RESTART_DELAY_NS: u64 = 5_000_000_000;
-/// The range of the exponential backoff when a slot's tasks are rejected repeatedly. Retrying
-/// quickly is pointless if no node can start them.
+/// The minimum and maximum retry delays when nodes repeatedly reject a slot's tasks. The delay
+/// grows exponentially, because retrying quickly is pointless if no node can start the tasks.
 pub const REJECTED_DELAY_NS_MIN: u64 = 1_000_000_000;
 pub const REJECTED_DELAY_NS_MAX: u64 = 300_000_000_000;
-/// The number of consecutive rejections after which a node gets new containers only if no other
-/// node is suitable.
+/// How many containers a node must reject in a row before the scheduler avoids it. The node then
+/// gets new containers only if no other node is suitable.
 pub const REJECTED_IN_A_ROW: usize = 3;
 /// How long the scheduler avoids a node that keeps rejecting containers, counted from its last
 /// rejection.
@@ -244,8 +254,8 @@ pub const IMAGE_USER_BYTES_MAX: usize = 255;
 pub const WORKDIR_BYTES_MAX: usize = 4_095;
 /// The maximum number of task changes in one command, which keeps a log entry to about 100 KiB.
 pub const TASK_CHANGES_MAX: usize = 500;
-/// The spec size that counts as one task toward `TASKS_MAX`. A task with a larger spec counts as
-/// several.
+/// The number of bytes of task spec that count as one task toward `TASKS_MAX`. A task with a larger
+/// spec counts as several tasks.
 pub const TASK_UNIT_BYTES: u64 = 8 << 10;
 /// The maximum total length of a container's mount paths and names. It is limited because every
 /// mount is compared with every one of the task's files.
@@ -254,17 +264,18 @@ pub const MOUNTS_BYTES_MAX: usize = 16 << 10;
 pub const LABELS_MAX: usize = 10_000;
 /// How long a task can be stopping before `status` warns about it.
 pub const TASK_STOPPING_NS: u64 = 30_000_000_000;
-/// The maximum number of services listed in an error about a version that is in use. This many fill
-/// a few terminal lines.
+/// The maximum number of services listed in an error about a version that is in use. It keeps the
+/// message to a few lines.
 pub const HOLDERS_NAMED_MAX: usize = 20;
-/// The maximum number of in-use versions that a node can report in one command. This many take
-/// about 300 KiB in the log.
+/// The maximum number of in-use versions that a node can report in one command. It keeps the log
+/// entry to about 300 KiB.
 pub const HELD_REPORTED_MAX: usize = 10_000;
-/// The maximum number of nodes listed for an ambiguous reference. Two are enough to show the
-/// problem.
+/// The maximum number of matching nodes listed in the error for an ambiguous node reference. The
+/// list can be short, because two matches are enough to show the ambiguity.
 pub const NODES_NAMED_MAX: usize = 5;
-/// The minimum length at which a reference is rejected as ambiguous if it is both one object's name
-/// and a prefix of another's ID. Shorter matches happen by chance, so the name wins.
+/// If a reference is both one object's name and a prefix of another object's ID, it is rejected as
+/// ambiguous when it is at least this long. Shorter references can match an ID by chance, so they
+/// are treated as names.
 pub const AMBIGUOUS_NAME_BYTES_MIN: usize = 8;
 /// The maximum number of volumes, containers and units in a node's report, which keeps the total
 /// size of their names under 300 KiB.
@@ -275,16 +286,16 @@ pub const CONSUMER_TEXT_BYTES_MAX: usize = 256;
 /// How long a task or volume may keep using an old version before `status` warns about it. This
 /// allows time for a short rolling update.
 pub const LAG_WARN_SECS: u64 = 60;
-/// The maximum number of tasks, volumes, containers and units listed as holding one object's
-/// versions. This many take about a tenth of a list page.
+/// The maximum number of tasks, volumes, containers and systemd units listed as using an object's
+/// versions. A full list takes up about a tenth of a response page.
 pub const HOLDERS_SHOWN_MAX: usize = 1_000;
 /// The maximum stored length of a task's last error.
 pub const TASK_ERROR_BYTES_MAX: usize = 1_024;
 /// How far a timestamp may run ahead of real elapsed time. NTP keeps both clock offsets and single
 /// adjustments below this.
 pub const STAMP_AHEAD_NS: u64 = 5_000_000_000;
-/// How long a jump in a single manager's clock must persist before timestamps follow it. This
-/// outlasts a bad adjustment that is quickly corrected.
+/// In a cluster with one manager, how long a clock jump must persist before timestamps follow it.
+/// The delay filters out wrong adjustments that are quickly corrected.
 pub const CLOCK_JUMP_SETTLE_NS: u64 = 10_000_000_000;
 /// How far the clock may be ahead of the last timestamp at startup before it is reported as wrong.
 /// More than a year of downtime is implausible.
@@ -308,7 +319,8 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
 /// The maximum size of a snapshot received from another manager, far above any memory budget.
 pub const SNAPSHOT_FILE_BYTES_MAX: u64 = 64 << 30;
-/// The maximum number of nodes in a cluster, ten times the design target.
+/// The maximum number of nodes in a cluster. It is ten times the cluster size that Coffer is
+/// designed for.
 pub const NODES_MAX: usize = 10_000;
 /// The number of node slots reserved for managers, so that a holder of the worker token cannot keep
 /// managers from joining. It exceeds the number of joins that one manager admits concurrently.
@@ -316,13 +328,13 @@ pub const NODES_FOR_MANAGERS: usize = 1_000;
 /// How long after its certificate expires a node can still re-enroll automatically. This is longer
 /// than a machine is normally left off.
 pub const REENROLL_GRACE_SECS: u64 = 30 * 86_400;
-/// The longest window that an operator can open for a node whose automatic re-enrollment period has
-/// passed.
+/// The maximum lifetime of an operator's approval for a node to re-enroll. A node needs this
+/// approval once it can no longer re-enroll automatically.
 pub const REENROLL_SECS_MAX: u64 = 30 * 86_400;
 /// How long a removed node is remembered after its last certificate expires.
 pub const REMOVED_KEPT_SECS: u64 = 7 * 24 * 3_600;
-/// The number of recent certificate records kept in the state, over a year's worth for a thousand
-/// nodes.
+/// The number of recent certificate records kept in the state. In a cluster of a thousand nodes,
+/// this covers more than a year.
 pub const ISSUED_KEPT: usize = 8_192;
 /// The number of revoked serial numbers to keep, which allows several per node in the largest
 /// cluster.
@@ -330,20 +342,20 @@ pub const REVOKED_KEPT: usize = 65_536;
 /// The maximum number of join tokens besides the two default ones, including recently expired ones.
 /// Each join scans all of them.
 pub const TOKENS_MAX: usize = 1_000;
-/// How long a join token is kept after it becomes invalid. A node that lost a response retries
-/// within minutes, and an operator may want to look back a week.
+/// How long a join token is kept after it becomes invalid. A node that missed the response to its
+/// join request retries within minutes, and an operator may want to review the past week's tokens.
 pub const TOKENS_KEPT_SECS: u64 = 7 * 86_400;
 /// The longest configurable lifetime for a join token. For anything longer, use a token with no
 /// expiry.
 pub const TOKEN_TTL_SECS_MAX: u64 = 3_650 * 86_400;
-/// How many entries a new manager may be behind when it becomes a voter. It can replicate this many
-/// almost instantly.
+/// How many log entries a new manager may lag behind the leader when it becomes a voter. It can
+/// catch up on this many entries almost instantly.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// The maximum length of a node's self-reported hostname or version.
 pub const HOST_BYTES_MAX: usize = 255;
 /// The maximum number of authenticated node connections on the node port, enough for a thousand
-/// nodes with several each. When this or one of the following limits is exceeded, the oldest
-/// connection from the address with the most connections is closed.
+/// nodes with several connections each. When this limit or one of the following limits is exceeded,
+/// the oldest connection from the address with the most connections is closed.
 pub const NODE_CONNECTIONS_MAX: usize = 8_192;
 /// The maximum number of connections from managers. They have a separate limit so that other nodes
 /// cannot crowd them out.
@@ -357,8 +369,8 @@ pub const NODE_HANDSHAKES_EACH_MAX: usize = 256;
 pub const MANAGER_HANDSHAKES_MAX: usize = 256;
 /// The maximum number of concurrent handshakes from addresses that belong to no known node.
 pub const STRANGER_HANDSHAKES_MAX: usize = 256;
-/// The maximum number of bytes that a peer may send during a handshake. Our own nodes send a tenth
-/// of this.
+/// The maximum number of bytes that a peer may send during a handshake. Coffer nodes send about a
+/// tenth of this amount.
 pub const HANDSHAKE_BYTES_MAX: usize = 32 * 1024;
 /// How many KiB of audit records are buffered for a slow reader. One record can list up to 1,000
 /// objects.
@@ -378,12 +390,12 @@ pub const STRANGER_BYTES_MAX: usize = 128 * 1024;
 /// Each caller's memory quota for partial messages and running calls, enough for 16 maximum-size
 /// messages. Root and managers have no quota.
 pub const CALLER_QUOTA_KIB: usize = 64 * 1024;
-/// The minimum quota that a call holds until its response is sent, covering headers and queued
-/// data.
+/// The minimum amount of memory quota that a call uses until its response is sent. It accounts for
+/// headers and queued data.
 pub const CALL_KIB: usize = 64;
 /// The timeout for receiving a complete message from a caller that has a quota.
 pub const MESSAGE_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Milliseconds of silence after which a manager counts as down.
+/// How many milliseconds a manager can be unresponsive before it is considered down.
 pub const MANAGER_SILENT_MS: u64 = 3_000;
 /// The number of certificate renewals allowed per node within `RENEWALS_WINDOW_SECS`. This is far
 /// more than root CA rotations need.
@@ -391,8 +403,9 @@ pub const RENEWALS_MAX: u32 = 60;
 pub const RENEWALS_WINDOW_SECS: u64 = 600;
 /// The number of join token slots reserved for root, so that other users cannot exhaust them.
 pub const TOKENS_FOR_ROOT: usize = 100;
-/// One tenth of the memory budget and of the task limit is reserved for root. Concurrent calls on
-/// different managers can overshoot the limit for other users, but by less than this reserve.
+/// The divisor for root's reserve: one tenth of the memory budget and of the task limit is reserved
+/// for root. Concurrent calls on different managers can take other users past their limit, but by
+/// less than this reserve.
 pub const ROOT_RESERVE_DIVISOR: u64 = 10;
 /// How long before a certificate expires to warn that renewal is overdue. Short-lived certificates
 /// use 15% of their lifetime instead, since they are renewed with at least 20% left.
@@ -400,7 +413,8 @@ pub const CERTIFICATE_WARN_SECS: u64 = 14 * 86_400;
 /// The delay before a user can retry after a wrong unlock key. A 256-bit key cannot be guessed, but
 /// callers should not be able to keep a locked manager busy.
 pub const UNLOCK_PAUSE: Duration = Duration::from_secs(1);
-/// The number of calls that a locked manager buffers until it can write its audit log.
+/// The number of calls that a locked manager records in memory until it can write them to its audit
+/// log.
 pub const LOCKED_CALLS_KEPT: usize = 1_000;
 /// How long the other managers have to lock their disks before the leader rotates the data key.
 pub const KEY_AFTER_LOCK_DELAY: Duration = Duration::from_secs(4);
@@ -423,12 +437,12 @@ pub const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long before expiry to warn about a certificate stored in a secret or config. Short-lived
 /// certificates use a quarter of their lifetime instead, since most are renewed with a third left.
 pub const STORED_CERTIFICATE_WARN_SECS: u64 = 30 * 86_400;
-/// The longest configurable certificate lifetime, equal to that of a root CA.
+/// The longest configurable certificate lifetime. It equals the lifetime of a root CA.
 pub const CERTIFICATE_LIFETIME_SECS_MAX: u64 = 3_650 * 86_400;
 /// How long before the root CA expires to start warning.
 pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
-/// How long a leader can be silent before it counts as lost. This leaves enough time for two
-/// elections.
+/// How long a leader can be unresponsive before the cluster is considered to have no leader. This
+/// leaves enough time for two elections.
 pub const LEADER_SILENT_MS: u64 = 2_000;
 /// How long `status`, readiness and metrics wait for a linearizable read. This is long enough for
 /// an election.
@@ -436,8 +450,8 @@ pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS
 /// How long a status request waits for the other managers' reports, far longer than they normally
 /// need.
 pub const PEER_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the other managers' status reports are cached. A metrics scraper and an operator may
-/// request them at the same time.
+/// How long the other managers' status reports are cached. Caching helps when a metrics scraper and
+/// an operator request them at the same time.
 pub const REPORT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The maximum number of warnings accepted from another manager, and the maximum length of each
 /// line. Both are several times what is needed.
@@ -445,12 +459,14 @@ pub const REPORT_WARNINGS_MAX: usize = 100;
 pub const REPORT_TEXT_CHARS_MAX: usize = 1_000;
 /// How long a manager waits for the reply to a probe, including the handshake.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a starting manager waits for its peers' reports of removals before it takes part in Raft.
+/// How long a starting manager waits before it takes part in Raft, so that its peers can report any
+/// managers that were removed while it was offline.
 pub const START_PROBE_MAX: Duration = Duration::from_secs(2);
 /// How long the leader waits for a round of heartbeats before it changes the voters. A member that
 /// has been silent for this long counts as unresponsive.
 pub const RESPONSIVE_MS: u64 = 1_000;
-/// The maximum number of backup recipients, far more than a team and its escrow keys need.
+/// The maximum number of backup recipients. It is far more than a team needs for its members' keys
+/// and its escrow keys.
 pub const BACKUP_RECIPIENTS_MAX: usize = 100;
 /// The minimum length of a backup passphrase. Anyone who guesses it gets every secret and the root
 /// CA key.
@@ -464,7 +480,8 @@ pub const BACKUP_PIECE_BYTES: usize = 256 * 1024;
 pub const BACKUPS_AT_ONCE: usize = 2;
 /// The timeout for each backup chunk. Without it, a stalled client would hold a slot forever.
 pub const BACKUP_PIECE_MS_MAX: u64 = 60_000;
-/// The shortest backup interval, which is meant for trying out the feature.
+/// The shortest allowed backup interval. Such a short interval is only useful for trying out
+/// scheduled backups.
 pub const BACKUP_EVERY_SECS_MIN: u64 = 2;
 /// The longest backup interval. A backup more than a month old is of little use.
 pub const BACKUP_EVERY_SECS_MAX: u64 = 31 * 86_400;
@@ -496,13 +513,13 @@ pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
 /// The longest interval between checks for certificate renewal. One long timer would be unreliable,
 /// because clocks get adjusted and machines sleep.
 pub const RENEW_CHECK_INTERVAL: Duration = Duration::from_hours(1);
-/// The retry delay after a renewal failed or could not be decided yet.
+/// The delay before retrying a certificate renewal that failed or had to be postponed.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
-/// How far a manager's clock may be ahead of the others when it issues a certificate. This is half
-/// the amount by which certificates are backdated.
+/// How far a manager's clock may be ahead of the other managers' clocks when it issues a
+/// certificate. This is half the amount by which certificates are backdated.
 pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
 /// The maximum clock offset, in either direction, between a joining node and the manager it
-/// contacts. This is also half the backdating period.
+/// contacts. This is half the amount by which certificates are backdated.
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
 
 /// How often a node checks that its Docker Engine is responding.
@@ -523,8 +540,8 @@ pub const CRASH_WITHIN_NS: u64 = 600_000_000_000;
 pub const TASK_STABLE_NS: u64 = 60_000_000_000;
 /// How long a slot may have no task, beyond its restart delay, before it triggers a warning.
 pub const TASK_MISSING_NS: u64 = 60_000_000_000;
-/// How long a task may be starting, beyond its health check periods, before it triggers a warning.
-/// This allows for pulling the image.
+/// How long a task may take to start, in addition to its health check periods, before it triggers a
+/// warning. This leaves time to pull the image.
 pub const TASK_STARTING_NS: u64 = 600_000_000_000;
 
 /// The maximum number of nodes named in the warning about unresponsive Docker Engines.
@@ -556,15 +573,16 @@ pub const MACHINE_LABEL_BYTES_MAX: usize = 4 * 1024;
 /// The maximum size of a message between a node and the managers. Certificates and node
 /// descriptions are far smaller.
 pub const NODE_MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// The maximum size of a message with a node's tasks and values. The sender stops adding values
-/// once a message reaches half this size, so the last value always fits.
+/// The maximum size of a message that delivers tasks and their secret and config values to a node.
+/// The sender stops adding values once a message reaches half this size, so the last value always
+/// fits.
 pub const ASSIGNMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The buffer size in each direction for a connection that is forwarded to the leader.
 pub const SPLICE_BYTES: usize = 4 * 1024;
 /// A forwarded connection is closed if either side reads nothing for this long.
 pub const SPLICE_STALLS_MAX: Duration = Duration::from_secs(10);
-/// The maximum size of the manager list. Each manager takes about 200 bytes with its keys, plus its
-/// key rollovers.
+/// The maximum size of the manager list. Each manager's entry takes about 200 bytes including its
+/// keys, plus the space for any key rollovers.
 pub const MANAGER_LIST_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of managers in the list that a worker receives and stores.
 pub const MANAGERS_LISTED_MAX: usize = 64;

@@ -62,9 +62,9 @@ pub struct NodeTrust {
     pub ack: Option<Ack>,
     /// When the node was last heard from, in Unix seconds. Only meaningful while it is unreachable.
     pub heard_secs: u64,
-    /// The deadline of an operator's re-enrollment approval, in Unix seconds. Until then, it does
-    /// not matter how long ago the certificate expired.
-    pub returns_until_secs: u64,
+    /// When an operator's re-enrollment approval expires, in Unix seconds. Until then, the node may
+    /// re-enroll no matter how long ago its certificate expired.
+    pub rejoin_deadline_secs: u64,
 }
 
 impl Default for NodeTrust {
@@ -74,13 +74,13 @@ impl Default for NodeTrust {
             asked_secs: None,
             ack: None,
             heard_secs: 0,
-            returns_until_secs: 0,
+            rejoin_deadline_secs: 0,
         }
     }
 }
 
-/// How many keys can authenticate a node at once: the key that it last used, and a newer one that
-/// it was issued a certificate for.
+/// The maximum number of keys that can authenticate a node at once: the key that it last used, and
+/// the key in its newly issued certificate.
 pub const PINS_MAX: usize = 2;
 
 /// The details that a node reports about its machine.
@@ -197,13 +197,13 @@ pub struct Node {
     /// The node's Raft ID while it is a manager. IDs are never reused, even by the same node.
     pub raft_id: Option<u64>,
     pub seat: Seat,
-    /// The keys that authenticate the node: the key that it last used, and a newer one that it was
-    /// issued a certificate for.
+    /// The keys that authenticate the node: the key that it last used and, if it has been issued a
+    /// new certificate, the key in that certificate.
     pub pins: Vec<KeyPin>,
     /// The node's latest certificate, in PEM.
     pub certificate: String,
     /// When the certificate expires, in Unix seconds.
-    pub certificate_end_secs: u64,
+    pub certificate_expiry_secs: u64,
     /// The join token that the node used, unless it was a default token.
     pub token: Option<TokenId>,
     pub machine: Machine,

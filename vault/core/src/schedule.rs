@@ -102,7 +102,8 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
     placement::obstacle(state, service, to_run).filter(|_| !is_over)
 }
 
-/// A position for one task, identified by a number or, for a global service, by a node.
+/// A slot, which runs one of a service's tasks at a time. It is identified by a number or, for a
+/// global service, by a node.
 struct Slot<'a> {
     number: u64,
     node: Option<NodeId>,
@@ -339,10 +340,15 @@ impl<'a> Planner<'a> {
                 let known = self.nodes.iter().find(|open| open.id == node);
                 known.filter(|node| is_open(node) && service.spec.admits(node)).map(|node| node.id)
             }
-            None => {
-                let rejected = (row, &self.rejecting);
-                choose(&self.nodes, &service.spec, own, &self.load, &self.taken, rejected)
-            }
+            None => choose(
+                &self.nodes,
+                &service.spec,
+                own,
+                &self.load,
+                &self.taken,
+                row,
+                &self.rejecting,
+            ),
         };
         let Some(node) = node else { return false };
         self.load.add(node);

@@ -113,7 +113,8 @@ pub struct Versioned {
     /// key-value `labels`. `current` is always present, and every version label points to a
     /// retained version.
     pub tags: Tags,
-    /// The log indexes at which version labels stopped pointing to each version.
+    /// The history of label moves, which records the log index at which a label stopped pointing to
+    /// a version.
     pub moves: Moves,
     /// The next version number, which is higher than any used before.
     pub next: u32,
@@ -196,8 +197,9 @@ impl Versioned {
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
     pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
-        // Canary tasks were reading the pending version in place of `current`. If that canary was
-        // abandoned, record it as a move of `current` away from that version.
+        // Canary tasks were reading the pending version instead of `current`. If the canary was
+        // abandoned, record this as if the `current` label had been moved away from the pending
+        // version.
         let canary_version = before.canary_version().filter(|number| {
             ![self.canary_version(), Some(self.current())].contains(&Some(*number))
         });

@@ -303,7 +303,7 @@ impl TaskSpec {
         self.grants.iter().any(|grant| grant.class.is_secret())
     }
 
-    /// Returns all strings in the spec that can be long.
+    /// Returns the spec's strings that can be large enough to affect its size.
     fn words(&self) -> impl Iterator<Item = &String> {
         let test = self.health.iter().flat_map(|health| &health.test);
         let image = self.image.iter();

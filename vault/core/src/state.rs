@@ -1,4 +1,4 @@
-//! The replicated state, which only changes in `State::apply`.
+//! The replicated cluster state. It changes only through `State::apply`.
 //!
 //! Clones share their structure, so taking a view for a reader or a snapshot is cheap and does not
 //! block writes.
@@ -81,7 +81,7 @@ pub use tasks::Tasks;
 pub use tokens::Tokens;
 use volumes::VolumeReports;
 
-/// Everything that the managers agree on.
+/// The cluster state that Raft replicates to every manager.
 #[derive(Clone, Debug)]
 pub struct State {
     /// The latest timestamp of any applied entry. Never goes backward.
@@ -95,26 +95,29 @@ pub struct State {
     delivery_index: u64,
     /// The epoch of the data key that is used to seal new values.
     epoch: Epoch,
-    /// The requested epoch. It is ahead of `epoch` while a requested rotation has not yet started.
+    /// The requested data key epoch. It is ahead of `epoch` while a requested key rotation has not
+    /// yet started.
     wanted_epoch: Epoch,
-    /// The oldest epoch that any value may still be sealed under.
+    /// The oldest epoch whose data key may still be needed to decrypt a stored value.
     oldest_epoch: Epoch,
     /// The digest of the current epoch's data key, if it was recorded.
     key_digest: Option<KeyDigest>,
     pending_actions: PendingActions,
     cluster: Option<Arc<Cluster>>,
     nodes: Members,
-    /// Removed nodes, each kept until its last certificate expires (in Unix seconds).
+    /// The removed nodes, each with the expiry of its last certificate in Unix seconds. An entry is
+    /// kept until after that certificate has expired.
     removed: OrdMap<NodeId, u64>,
     tokens: Tokens,
     issued: Issued,
     secrets: Values,
     configs: Values,
-    /// The drivers of the few secrets whose values come from a plugin.
+    /// The driver configuration of each secret whose value comes from a plugin.
     drivers: OrdMap<ObjectId, Arc<Driver>>,
-    /// The outcome of each object's last canary.
+    /// The outcome of the most recent canary of each secret or config.
     canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
-    /// The subject that started each running canary, unless it was root.
+    /// The identity or group that started each running canary. Canaries started by root have no
+    /// entry.
     canary_authors: OrdMap<ObjectId, SubjectName>,
     services: Table<Service>,
     /// An index from each secret or config to the services whose current spec refers to it.
@@ -161,7 +164,7 @@ impl Default for State {
 struct Stamp {
     index: u64,
     at: Timestamp,
-    /// The identity or built-in group that issued the command, unless it was root.
+    /// The identity or built-in group that issued the command, or `None` if root issued it.
     author: Option<SubjectName>,
     events: Vec<Event>,
 }
@@ -178,7 +181,7 @@ impl Stamp {
         id: ObjectId,
         name: impl Into<Arc<str>>,
     ) {
-        self.event_with_changes(kind, action, (id, name), None);
+        self.event_with_changes(kind, action, id, name, None);
     }
 
     /// Like `event`, but also records which attributes changed.
@@ -186,7 +189,8 @@ impl Stamp {
         &mut self,
         kind: ObjectKind,
         action: EventAction,
-        (id, name): (ObjectId, impl Into<Arc<str>>),
+        id: ObjectId,
+        name: impl Into<Arc<str>>,
         changes: Option<Arc<[Change]>>,
     ) {
         let (index, at, name) = (self.index, self.at, name.into());
@@ -280,7 +284,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Advances the oldest epoch, but only if nothing is still sealed under an older one.
+    /// Advances `oldest_epoch` to `epoch`, provided that no value is still sealed under an older
+    /// data key.
     fn drop_epochs_before(&mut self, epoch: Epoch) -> Outcome {
         if epoch <= self.epoch && self.sealed_before(epoch) == 0 {
             self.oldest_epoch = self.oldest_epoch.max(epoch);
@@ -288,8 +293,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Switches to a newer epoch. A request for the current epoch or an older one is ignored,
-    /// because it may refer to a different key that has the same epoch number.
+    /// Switches to the data key of a newer epoch. A request for the current epoch or an older one
+    /// is ignored, because it may refer to a different key that has the same epoch number.
     fn use_epoch(&mut self, next: UseEpoch) {
         let UseEpoch { epoch, digest, fulfils } = next;
         if epoch > self.epoch {
@@ -365,8 +370,8 @@ impl State {
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
         let fits = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
-        // Two managers may both briefly believe that they are the leader and try to fill the same
-        // slot.
+        // Check whether the slot already has a task. Two managers may both briefly act as the
+        // leader and try to fill the same slot.
         let is_filled = self.tasks.of_slot(service_id, slot).any(|task| {
             let is_here = !spec.is_global() || task.node == node;
             is_here && !task.status.state.has_ended() && !beside.contains(&task.id)

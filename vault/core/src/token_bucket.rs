@@ -1,5 +1,5 @@
-//! A token bucket that allows a burst and then refills at a fixed rate. Work that cannot be
-//! rejected may overdraw it.
+//! A token bucket that allows a burst and then refills at a fixed rate. Operations that cannot be
+//! rejected may take more tokens than the bucket holds.
 
 /// How far time must move backward to count as a clock adjustment. Smaller steps are treated as
 /// clock readings that arrived out of order.

@@ -151,8 +151,8 @@ impl Consensus {
         let (views, events) = (machine.views(), machine.events());
         let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
         let hooks = WriterHooks { entropy, fault: start.fault, pulse };
-        let (place, options) = (start.log_location, (start.log_options, hooks));
-        let opened = open_log(place, start.log_key, options, machine.applied_index())?;
+        let (place, options) = (start.log_location, start.log_options);
+        let opened = open_log(place, start.log_key, options, hooks, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         if let Some(applied) = &views.borrow().applied {
             log.vote_at_least(applied);

@@ -18,9 +18,7 @@ pub async fn with_call_deadline<W: Future>(work: W) -> W::Output {
 
 /// Returns the current call's deadline, or a new deadline if there is no such call.
 pub(super) fn call_deadline() -> Instant {
-    DEADLINE
-        .try_with(|call_deadline| *call_deadline)
-        .unwrap_or_else(|_| Instant::now() + CONSENSUS_TIMEOUT)
+    DEADLINE.try_with(|deadline| *deadline).unwrap_or_else(|_| Instant::now() + CONSENSUS_TIMEOUT)
 }
 
 #[cfg(test)]

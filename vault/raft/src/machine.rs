@@ -496,7 +496,7 @@ pub(super) fn push_records(
     let mut records = 0;
     let all = codec::records_of(&view.state);
     #[cfg(debug_assertions)]
-    let all: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotWithoutNewest) {
+    let all: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
         Box::new(without_newest(all.collect()).into_iter())
     } else {
         Box::new(all)
@@ -508,7 +508,7 @@ pub(super) fn push_records(
     push(Record::End(stored::SnapshotEnd { records }))
 }
 
-/// Drops the newest value, to implement the planted bug `SnapshotWithoutNewest`.
+/// Drops the newest value, to implement the planted bug `SnapshotOmitsNewest`.
 #[cfg(debug_assertions)]
 fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
     let changed = |record: &Record| match record {

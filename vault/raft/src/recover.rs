@@ -115,7 +115,8 @@ impl SalvagedState {
     pub async fn write(
         mut self,
         to: Store,
-        (id, raft_id): (NodeId, u64),
+        id: NodeId,
+        raft_id: u64,
         key: KeyPin,
     ) -> Result<(), StartError> {
         let unlisted = || io::Error::other("this manager's log does not list it as a manager");

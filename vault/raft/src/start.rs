@@ -45,7 +45,8 @@ pub(super) struct OpenedLog {
 pub(super) fn open_log(
     place: log::LogLocation,
     key: LogKey,
-    (options, hooks): (log::Options, WriterHooks),
+    options: log::Options,
+    hooks: WriterHooks,
     applied: Option<u64>,
 ) -> Result<OpenedLog, StartError> {
     let (mut unapplied, mut unreadable) = (0, None);

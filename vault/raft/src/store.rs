@@ -98,7 +98,7 @@ impl LogStore {
             ..Cache::default()
         };
         #[cfg(debug_assertions)]
-        if planted::on(Bug::VoteForgottenAtRestart) {
+        if planted::on(Bug::VoteLostAtRestart) {
             cache.vote = None;
         }
         for (at, bytes) in recovered.entries {
@@ -220,7 +220,7 @@ impl RaftLogStorage<Types> for LogStore {
         let records = vec![Record::Vote(vote_to(vote))];
         self.0.writer.submit(Submission { records, done: Some(Box::new(done)) });
         #[cfg(debug_assertions)]
-        if planted::on(Bug::VoteAnsweredBeforeStored) {
+        if planted::on(Bug::VoteSentBeforePersisted) {
             self.0.cache.lock().vote = Some(*vote);
             return Ok(());
         }

@@ -2,8 +2,8 @@
 //! datagram. The task spec is passed as a file descriptor with the first message.
 
 use coffer_proto::processes as wire;
-use coffer_proto::processes::launch_report::Told;
-use coffer_proto::processes::launch_request::Asked;
+use coffer_proto::processes::launch_report::Report as WireReport;
+use coffer_proto::processes::launch_request::Request as WireRequest;
 use coffer_proto::processes::task_end::End;
 
 use super::error::{Failure, LaunchStep};
@@ -81,34 +81,34 @@ pub(super) enum TaskEnd {
 
 impl Request {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let nothing = wire::Nothing {};
-        let asked = match self.clone() {
-            Self::Begin => Some(Asked::Begin(nothing)),
-            Self::Mapped => Some(Asked::Mapped(nothing)),
-            Self::Go => Some(Asked::Go(nothing)),
-            Self::Signal { signal } => Some(Asked::Signal(signal)),
+        let empty = wire::Empty {};
+        let request = match self.clone() {
+            Self::Begin => Some(WireRequest::Begin(empty)),
+            Self::Mapped => Some(WireRequest::Mapped(empty)),
+            Self::Go => Some(WireRequest::Go(empty)),
+            Self::Signal { signal } => Some(WireRequest::Signal(signal)),
             Self::Stop { signal, grace_ms } => {
-                Some(Asked::Stop(wire::StopTask { signal, grace_ms }))
+                Some(WireRequest::Stop(wire::StopTask { signal, grace_ms }))
             }
-            Self::Probe { number } => Some(Asked::Probe(number)),
-            Self::EndProbe => Some(Asked::EndProbe(nothing)),
+            Self::Probe { number } => Some(WireRequest::Probe(number)),
+            Self::EndProbe => Some(WireRequest::EndProbe(empty)),
             Self::Unknown => None,
         };
-        message::encode(&wire::LaunchRequest { asked })
+        message::encode(&wire::LaunchRequest { request })
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::LaunchRequest = message::decode(bytes)?;
-        Ok(match message.asked {
-            Some(Asked::Begin(_)) => Self::Begin,
-            Some(Asked::Mapped(_)) => Self::Mapped,
-            Some(Asked::Go(_)) => Self::Go,
-            Some(Asked::Signal(signal)) => Self::Signal { signal },
-            Some(Asked::Stop(wire::StopTask { signal, grace_ms })) => {
+        Ok(match message.request {
+            Some(WireRequest::Begin(_)) => Self::Begin,
+            Some(WireRequest::Mapped(_)) => Self::Mapped,
+            Some(WireRequest::Go(_)) => Self::Go,
+            Some(WireRequest::Signal(signal)) => Self::Signal { signal },
+            Some(WireRequest::Stop(wire::StopTask { signal, grace_ms })) => {
                 Self::Stop { signal, grace_ms }
             }
-            Some(Asked::Probe(number)) => Self::Probe { number },
-            Some(Asked::EndProbe(_)) => Self::EndProbe,
+            Some(WireRequest::Probe(number)) => Self::Probe { number },
+            Some(WireRequest::EndProbe(_)) => Self::EndProbe,
             None => Self::Unknown,
         })
     }
@@ -153,53 +153,58 @@ impl TaskEnd {
 
 impl Report {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let told = match self {
+        let report = match self {
             Self::MapIds { first, count } => {
-                Some(Told::MapIds(wire::MapIds { first: *first, count: *count }))
+                Some(WireReport::MapIds(wire::MapIds { first: *first, count: *count }))
             }
-            Self::Ready { init_pid } => Some(Told::Ready(*init_pid)),
-            Self::Started => Some(Told::Started(wire::Nothing {})),
+            Self::Ready { init_pid } => Some(WireReport::Ready(*init_pid)),
+            Self::Started => Some(WireReport::Started(wire::Empty {})),
             Self::Failed(Failure { step, subject, errno }) => {
-                Some(Told::Failed(wire::LaunchFailure {
+                Some(WireReport::Failed(wire::LaunchFailure {
                     step: step.number().into(),
                     errno: errno.raw_os_error(),
                     subject: subject.clone(),
                 }))
             }
-            Self::Ended(end) => Some(Told::Ended(end.to_message())),
-            Self::Probed { number, end } => {
-                Some(Told::Probed(wire::Probed { number: *number, end: Some(end.to_message()) }))
-            }
-            Self::Created { container, warnings, check } => Some(Told::Made(wire::ContainerMade {
-                container: container.clone(),
-                warnings: truncate(warnings),
-                check: check.clone(),
+            Self::Ended(end) => Some(WireReport::Ended(end.to_message())),
+            Self::Probed { number, end } => Some(WireReport::Probed(wire::Probed {
+                number: *number,
+                end: Some(end.to_message()),
             })),
-            Self::Refused(text) => Some(Told::Refused(truncate(text))),
+            Self::Created { container, warnings, check } => {
+                Some(WireReport::Created(wire::ContainerCreated {
+                    container: container.clone(),
+                    warnings: truncate(warnings),
+                    check: check.clone(),
+                }))
+            }
+            Self::Refused(text) => Some(WireReport::Refused(truncate(text))),
             Self::Unknown => None,
         };
-        message::encode(&wire::LaunchReport { told })
+        message::encode(&wire::LaunchReport { report })
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::LaunchReport = message::decode(bytes)?;
-        Ok(match message.told {
-            Some(Told::MapIds(wire::MapIds { first, count })) => Self::MapIds { first, count },
-            Some(Told::Ready(init_pid)) => Self::Ready { init_pid },
-            Some(Told::Started(_)) => Self::Started,
-            Some(Told::Failed(wire::LaunchFailure { step, errno, subject })) => {
+        Ok(match message.report {
+            Some(WireReport::MapIds(wire::MapIds { first, count })) => {
+                Self::MapIds { first, count }
+            }
+            Some(WireReport::Ready(init_pid)) => Self::Ready { init_pid },
+            Some(WireReport::Started(_)) => Self::Started,
+            Some(WireReport::Failed(wire::LaunchFailure { step, errno, subject })) => {
                 let step = u8::try_from(step).ok().and_then(LaunchStep::from_number);
                 let errno = std::io::Error::from_raw_os_error(errno);
                 Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, errno))
             }
-            Some(Told::Ended(end)) => Self::Ended(TaskEnd::of(Some(end))?),
-            Some(Told::Probed(wire::Probed { number, end })) => {
+            Some(WireReport::Ended(end)) => Self::Ended(TaskEnd::of(Some(end))?),
+            Some(WireReport::Probed(wire::Probed { number, end })) => {
                 Self::Probed { number, end: TaskEnd::of(end)? }
             }
-            Some(Told::Made(wire::ContainerMade { container, warnings, check })) => {
+            Some(WireReport::Created(wire::ContainerCreated { container, warnings, check })) => {
                 Self::Created { container, warnings, check }
             }
-            Some(Told::Refused(text)) => Self::Refused(text),
+            Some(WireReport::Refused(text)) => Self::Refused(text),
             None => Self::Unknown,
         })
     }
@@ -280,7 +285,7 @@ mod tests {
         assert_eq!(Request::decode(&later), Ok(Request::Unknown));
         assert_eq!(Report::decode(&later), Ok(Report::Unknown));
         let failed = wire::LaunchFailure { step: 200, errno: 1, subject: String::new() };
-        let report = wire::LaunchReport { told: Some(Told::Failed(failed)) };
+        let report = wire::LaunchReport { report: Some(WireReport::Failed(failed)) };
         assert_eq!(Report::decode(&message::encode(&report)), Err(DecodeError));
     }
 }

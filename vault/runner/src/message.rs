@@ -34,17 +34,17 @@ pub fn decode<M: Message + Bounded + Default>(bytes: &[u8]) -> Result<M, DecodeE
 #[cfg(test)]
 mod tests {
     use coffer_proto::processes as wire;
-    use coffer_proto::processes::launch_request::Asked;
+    use coffer_proto::processes::launch_request::Request;
 
     use super::*;
 
     #[test]
     fn unknown_fields_are_ignored() {
-        let message = wire::LaunchRequest { asked: Some(Asked::Probe(3)) };
+        let message = wire::LaunchRequest { request: Some(Request::Probe(3)) };
         let longer = [encode(&message), vec![0xc0, 0x3e, 1]].concat();
         assert_eq!(decode(&longer), Ok(message));
         // The request type itself may be unknown.
-        assert_eq!(decode(&[0xc0, 0x3e, 1]), Ok(wire::LaunchRequest { asked: None }));
+        assert_eq!(decode(&[0xc0, 0x3e, 1]), Ok(wire::LaunchRequest { request: None }));
         assert_eq!(decode::<wire::LaunchRequest>(&[0xc0]), Err(DecodeError));
     }
 }

@@ -211,7 +211,7 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
     let user = match spec.user {
         TaskUser::Dynamic { uid, gid } => User::Dynamic(wire::RunAs { uid, gid }),
         TaskUser::NamespacedRoot { base } => User::NamespacedRoot(base),
-        TaskUser::Rootless => User::Rootless(wire::Nothing {}),
+        TaskUser::Rootless => User::Rootless(wire::Empty {}),
     };
     let path = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
     let variable = |variable: &SecretVariable| {

@@ -1,6 +1,8 @@
 //! Converts `coffer_core::service::ServiceSpec` to and from its two external forms: the protobuf
 //! message used by the API, the log and nodes, and Docker's JSON. Add a new field to both `message`
 //! and `docker`, or to `container` if it is a container option.
+//!
+//! `objects` writes Docker's JSON for secrets, configs and nodes, which the CLI and the daemon share.
 
 mod container;
 pub mod docker;

@@ -183,8 +183,8 @@ pub(super) fn caller(
         ProvenIdentity::Peer(key) => match manager.member_with(*key, state) {
             Some(id) => (Caller::Manager, Some(id)),
             #[cfg(debug_assertions)]
-            None if planted::on(Bug::RemovedMemberBelieved)
-                || planted::on(Bug::DemotedMemberBelieved) =>
+            None if planted::on(Bug::RemovedMemberTrusted)
+                || planted::on(Bug::DemotedMemberTrusted) =>
             {
                 (Caller::Manager, None)
             }
@@ -246,7 +246,7 @@ mod tests {
             seat: coffer_core::node::seat::Seat::default(),
             pins: pins.iter().map(|pin| KeyPin([*pin; 32])).collect(),
             certificate: String::new(),
-            certificate_end_secs: 0,
+            certificate_expiry_secs: 0,
             token: None,
             machine: Machine::default(),
             confirmed: None,

@@ -167,7 +167,7 @@ impl OpenConnections {
 /// retried at the next check.
 async fn revoke_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
-        if let Err(error) = manager.act(Action::Node(NodeAction::EndFormerKeys(id, pin))).await {
+        if let Err(error) = manager.act(Action::Node(NodeAction::RetireOldKeys(id, pin))).await {
             tracing::debug!(%id, %error, "cannot revoke a node's previous keys yet");
         }
     }

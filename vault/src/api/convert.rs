@@ -1,5 +1,6 @@
 //! Converts requests to validated types, and objects to API messages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_audit::AuditContext;
@@ -213,7 +214,9 @@ pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::V
     };
     let consumers = state.consumer_holdings(object).into_iter().map(consumer);
     let holders = state.holders(object.id).map(holder).chain(consumers);
-    let holders = holders.filter(|one| rights.may(Verb::See, Kind::Service, &one.service));
+    let (visible, hidden): (Vec<_>, Vec<_>) =
+        holders.partition(|one| rights.may(Verb::See, Kind::Service, &one.service));
+    let holders = visible.into_iter().chain(anonymize(hidden));
     let driver = state.driver(object.id);
     v1::Value {
         id: object.id.to_string(),
@@ -232,6 +235,20 @@ pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::V
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
         ..v1::Value::default()
     }
+}
+
+/// Merges holders into one unnamed entry per version. Omitting them would make an object that is in
+/// use look unused.
+fn anonymize(holders: Vec<v1::Holder>) -> impl Iterator<Item = v1::Holder> {
+    let mut totals = BTreeMap::new();
+    for v1::Holder { version, tasks, containers, units, .. } in holders {
+        let new = || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
+        let total = totals.entry(version).or_insert_with(new);
+        total.tasks += tasks;
+        total.containers += containers;
+        total.units += units;
+    }
+    totals.into_values()
 }
 
 pub(super) fn value_with_versions(
@@ -377,7 +394,7 @@ pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
         engine_version: node.engine_version.clone(),
         addr: node.addr.clone(),
         labels: node.labels.as_map().clone(),
-        certificate_end: node.certificate_end_secs,
+        certificate_expiry: node.certificate_expiry_secs,
         os: node.machine.os.clone(),
         architecture: node.machine.architecture.clone(),
         nano_cpus: node.machine.nano_cpus,

@@ -146,7 +146,7 @@ impl Handshaker {
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
         let slot = self.arrivals.connection_slot(from, (rank, counted_for));
-        Ok(Connection::new(stream, (proven, rank), end, slot))
+        Ok(Connection::new(stream, proven, rank, end, slot))
     }
 
     /// Forwards a connection to the leader until either side closes it.

@@ -39,7 +39,8 @@ struct StrangerAllowance {
 impl Connection {
     pub(super) fn new(
         stream: TlsStream<RecordingWire>,
-        (proven, rank): (ProvenIdentity, Rank),
+        proven: ProvenIdentity,
+        rank: Rank,
         end: CloseSignal,
         slot: ConnectionSlot,
     ) -> Self {

@@ -53,16 +53,18 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// Serves the node port until `stop` completes.
 pub fn serve_nodes(
     port: NodePort,
-    own: (Arc<Tls>, RpcHandler),
+    tls: Arc<Tls>,
+    rpc_handler: RpcHandler,
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
-    Box::pin(serve(port, own, daemon, stop))
+    Box::pin(serve(port, tls, rpc_handler, daemon, stop))
 }
 
 async fn serve(
     port: NodePort,
-    (tls, rpc_handler): (Arc<Tls>, RpcHandler),
+    tls: Arc<Tls>,
+    rpc_handler: RpcHandler,
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), tonic::transport::Error> {

@@ -100,7 +100,7 @@ impl ClusterHealth {
                 .filter(|_| state.cluster().is_some())
                 .map(|one| one.facts.clone())
                 .collect(),
-            root_end_secs: manager.root_end_secs(),
+            root_expiry_secs: manager.root_expiry_secs(),
             disk_free: manager.space().free(),
             disk_reserve: RESERVE_BYTES,
             disk_hangs: matches!(manager.consensus().disk().state(), DiskState::Hangs { .. }),
@@ -118,7 +118,7 @@ impl ClusterHealth {
             is_api_root_known_to_former: state
                 .cluster()
                 .and_then(|one| one.api_root.as_ref())
-                .is_some_and(|root| root.is_known_to_former),
+                .is_some_and(|root| root.is_known_to_former_manager),
             api: manager.meters().clients.facts(),
             audit_findings: state
                 .cluster()
@@ -205,7 +205,7 @@ fn managers(
                 matched: member.matched,
                 silent_ms: member.silent_millis,
                 has_missed_call: answers.get(&member.node_id) == Some(&PeerReport::Silence),
-                certificate_end_secs: record.map_or(0, |node| node.certificate_end_secs),
+                certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
                 certificate_lifetime_secs: view
                     .state
                     .cluster()

@@ -59,8 +59,10 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
 fn process(text: &mut MetricsWriter) {
     let build = of("coffer_build_info", "The version of cofferd.");
     text.gauges(build, &[(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)]);
-    let level =
-        of("coffer_feature_level_known", "The highest feature level that this cofferd supports.");
+    let level = of(
+        "coffer_feature_level_supported",
+        "The highest feature level that this cofferd supports.",
+    );
     text.gauge(level, f64::from(Level::known().0));
     let memory = of("process_resident_memory_bytes", "Resident memory size of the daemon.");
     text.gauges(memory, &sample(resident_bytes()));
@@ -134,7 +136,7 @@ fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
             bool_value(facts.has_leader),
         ),
         (
-            "coffer_left_behind",
+            "coffer_manager_excluded",
             "Whether the other managers removed this one, or forced a new cluster without it.",
             bool_value(facts.exclusion.is_some()),
         ),
@@ -212,14 +214,17 @@ fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
         &|one| one.facts.silent_ms.map(|ms| number(ms) / 1e3),
     );
     family(
-        "coffer_certificate_end_timestamp_seconds",
+        "coffer_certificate_expiry_timestamp_seconds",
         "Expiry time of the manager's certificate.",
-        &|one| (one.facts.certificate_end_secs > 0).then(|| number(one.facts.certificate_end_secs)),
+        &|one| {
+            (one.facts.certificate_expiry_secs > 0)
+                .then(|| number(one.facts.certificate_expiry_secs))
+        },
     );
     let late = "Time after which renewal of the manager's certificate is overdue.";
-    family("coffer_certificate_late_timestamp_seconds", late, &|one| {
+    family("coffer_certificate_renewal_overdue_timestamp_seconds", late, &|one| {
         let late_secs = one.facts.certificate_late_secs();
-        (one.facts.certificate_end_secs > 0).then(|| number(late_secs))
+        (one.facts.certificate_expiry_secs > 0).then(|| number(late_secs))
     });
     family(
         "coffer_clock_difference_seconds",
@@ -230,9 +235,11 @@ fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
             Some(if ahead < 0 { -size } else { size })
         },
     );
-    family("coffer_clock_doubt_seconds", "Margin of error of the clock difference.", &|one| {
-        Some(number(one.facts.clock?.within_ns) / 1e9)
-    });
+    family(
+        "coffer_clock_uncertainty_seconds",
+        "Margin of error of the clock difference.",
+        &|one| Some(number(one.facts.clock?.within_ns) / 1e9),
+    );
 }
 
 fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
@@ -247,7 +254,7 @@ fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
     );
     let disk = manager.consensus().disk();
     let hangs = matches!(disk.state(), DiskState::Hangs { .. });
-    text.gauge(of("coffer_disk_hanging", "Whether the disk is unresponsive."), bool_value(hangs));
+    text.gauge(of("coffer_disk_stalled", "Whether the disk is unresponsive."), bool_value(hangs));
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
@@ -270,7 +277,7 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     let behind: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.behind))).collect();
     text.gauges(
-        of("coffer_audit_sink_behind_records", "Audit records not yet delivered to a sink."),
+        of("coffer_audit_sink_lag_records", "Audit records not yet delivered to a sink."),
         &behind,
     );
     let missed: Vec<_> =
@@ -309,9 +316,9 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             bool_value(facts.is_rotating),
         ),
         (
-            "coffer_root_certificate_end_timestamp_seconds",
+            "coffer_root_certificate_expiry_timestamp_seconds",
             "Expiry time of the root CA certificate.",
-            number(facts.root_end_secs),
+            number(facts.root_expiry_secs),
         ),
     ] {
         text.gauge(of(name, help), value);
@@ -320,11 +327,11 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     text.gauge(of("coffer_autolock", "Whether autolock is enabled."), bool_value(autolock));
     let backups = &facts.backups;
     let every = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
-    let made = backups.made.map_or(0, |made| made.at.secs());
-    let failed = backups.failed.as_ref().map_or(0, |failed| failed.in_a_row);
+    let made = backups.completed.map_or(0, |made| made.at.secs());
+    let failed = backups.failed.as_ref().map_or(0, |failed| failed.consecutive);
     for (name, help, value) in [
         (
-            "coffer_backup_every_seconds",
+            "coffer_backup_interval_seconds",
             "Interval between scheduled backups; 0 if disabled.",
             number(every),
         ),
@@ -334,7 +341,7 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             number(made),
         ),
         (
-            "coffer_backup_failures_in_a_row",
+            "coffer_backup_consecutive_failures",
             "Consecutive failures of scheduled backups.",
             f64::from(failed),
         ),

@@ -56,9 +56,9 @@ pub struct ProbedManager {
     pub node_id: String,
     pub hostname: String,
     pub addr: String,
-    pub answers: bool,
+    pub is_reachable: bool,
     /// Whether a manager of this cluster responded at this address with an unknown key.
-    pub is_stranger: bool,
+    pub has_unknown_key: bool,
 }
 
 impl Daemon {
@@ -74,10 +74,16 @@ impl Daemon {
         let others = manager.peers().into_iter().map(|peer| {
             let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
             let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
-            let is_stranger = !is_known && replies.iter().any(|reply| reply.addr == addr);
+            let has_unknown_key = !is_known && replies.iter().any(|reply| reply.addr == addr);
             let hostname = view.state.node(peer.id).map(|node| node.hostname.clone());
             let (node_id, hostname) = (peer.id.to_string(), hostname.unwrap_or_default());
-            ProbedManager { node_id, hostname, addr, answers: is_known || is_stranger, is_stranger }
+            ProbedManager {
+                node_id,
+                hostname,
+                addr,
+                is_reachable: is_known || has_unknown_key,
+                has_unknown_key,
+            }
         });
         let (term, last_index) = (standing.term, standing.last_index);
         Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })

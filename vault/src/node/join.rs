@@ -68,9 +68,12 @@ pub enum JoinedNode {
 /// the node.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    #[error("cannot reach a manager at {addr}: {text}")]
+    #[error("{0}. Copy the whole token (SWMTKN-1-...) from 'coffer cluster join-token'")]
+    Token(TokenError),
+    #[error(
+        "cannot reach a manager at {addr}: {text}. Use the address that 'coffer cluster \
+         join-token' prints, which has the manager's node port"
+    )]
     Dial { addr: String, text: String, is_timeout: bool },
     /// The address is wrong, or the token is from another cluster or predates a root rotation.
     #[error(
@@ -172,7 +175,7 @@ async fn join_in(
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
     let addr = joining.remote.as_str();
-    let token = JoinToken::parse(joining.token.trim())?;
+    let token = JoinToken::parse(joining.token.trim()).map_err(JoinError::Token)?;
     let own = KeyAndCsr::generate(&entropy::source())?;
     let ((contact, roots), (claim, chain)) = obtain_certificate(&joining, token.root, &own).await?;
     let credentials = Credentials { chain, key: Zeroizing::new(own.key.expose().to_vec()), roots };

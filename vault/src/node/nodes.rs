@@ -52,7 +52,7 @@ impl Daemon {
             }
             let changed = match manager.act_for(context.clone(), update).await {
                 Err(coffer_manager::CallError::Refused(
-                    Refusal::OutOfSequence | Refusal::DemotionUnderWay { .. },
+                    Refusal::OutOfSequence | Refusal::DemotionInProgress { .. },
                 )) if may_try => continue,
                 changed => changed?,
             };

@@ -32,7 +32,8 @@ pub struct Addresses<'a> {
 /// this module does not depend on the API.
 pub type ServeNodes = fn(
     NodePort,
-    (Arc<Tls>, RpcHandler),
+    Arc<Tls>,
+    RpcHandler,
     Arc<Daemon>,
     BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>>;

@@ -51,7 +51,7 @@ impl Daemon {
     /// Waits until a node is a voter, or until it has left Raft and become a worker.
     pub(super) async fn await_role(&self, change: RoleChange) -> Result<(), CallError> {
         #[cfg(debug_assertions)]
-        if planted::on(Bug::DesiredRoleTakenForActual) {
+        if planted::on(Bug::DesiredRoleTreatedAsActual) {
             return Ok(());
         }
         let deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;

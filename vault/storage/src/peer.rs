@@ -17,7 +17,7 @@ use super::node::Membership;
 use super::seal::{FileError, FileFormat, join_parts, open_file, seal_file, split_parts};
 use super::{managers, rollovers};
 
-/// The file name in the cluster directory.
+/// The name of the peer key file in the cluster directory.
 pub const NAME: &str = "peer";
 const FORM: FileFormat = FileFormat { magic: b"COFFPER1", version: 1 };
 

@@ -7,7 +7,7 @@ use coffer_core::access::{IssuerKind, IssuerName, Names, Network, Role, SubjectN
 use coffer_pki::url::HttpsUrl;
 
 use super::EndArgs;
-use crate::args::ListArgs;
+use crate::args::{JsonArgs, ListArgs};
 
 const TRUST_HELP: &str =
     "The job needs no stored secret: it presents the JWT issued by its CI service or
@@ -132,6 +132,8 @@ pub(crate) struct CreateAccessTokenArgs {
     /// Only display the token
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -61,7 +61,7 @@ pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
 fn listed(sample: &Sample) -> String {
     let first = sample.first.join(", ");
     let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
-    match (sample.count, more, sample.is_cut) {
+    match (sample.count, more, sample.is_truncated) {
         (0, _, false) => "none".to_owned(),
         (0, _, true) => "not counted".to_owned(),
         (_, 0, false) => first,
@@ -72,8 +72,7 @@ fn listed(sample: &Sample) -> String {
 
 /// Converts effects to JSON.
 pub(super) fn fields(effects: &[Effect]) -> Value {
-    let sample =
-        |one: &Sample| json!({"First": one.first, "Count": one.count, "CountIsCut": one.is_cut});
+    let sample = |one: &Sample| json!({"First": one.first, "Count": one.count, "CountTruncated": one.is_truncated});
     let one = |effect: &Effect| {
         json!({
             "Gain": effect.is_gain,
@@ -82,7 +81,7 @@ pub(super) fn fields(effects: &[Effect]) -> Value {
             "Kind": effect.kind,
             "Names": effect.names,
             "Except": effect.except,
-            "AtOnce": effect.from.is_none(),
+            "Immediate": effect.from.is_none(),
             "From": display::expiry_field(effect.from.unwrap_or(0)),
             "Until": display::expiry_field(effect.until),
             "Objects": effect.objects.as_ref().map(sample),
@@ -97,8 +96,8 @@ mod tests {
 
     #[test]
     fn effect_shows_subjects_permission_period_and_objects() {
-        let sample = |first: &str, count, is_cut| {
-            Some(Sample { first: vec![first.to_owned()], count, is_cut })
+        let sample = |first: &str, count, is_truncated| {
+            Some(Sample { first: vec![first.to_owned()], count, is_truncated })
         };
         let loss = Effect {
             subjects: sample("ann", 1, false),

@@ -94,7 +94,7 @@ fn read(file: &Path) -> Result<String, Failure> {
 
 fn row(listed: ListedIssuer) -> Row {
     let keys = match (listed.keys, listed.error.as_str()) {
-        (count, _) if listed.are_keys_given => format!("{count} given"),
+        (count, _) if listed.has_static_keys => format!("{count} given"),
         (0, "") => "not fetched yet".to_owned(),
         (count, "") => format!("{count} fetched"),
         (0, error) => format!("none: {error}"),

@@ -27,8 +27,8 @@ const HOLDER_COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
     shown("Role", "ROLE"),
     shown("Names", "NAMES"),
-    shown("Ends", "ENDS"),
-    shown("How", "HOW"),
+    shown("Expires", "EXPIRES"),
+    shown("Via", "VIA"),
 ];
 
 /// The error for an identity or group that does not exist or that the caller cannot see.
@@ -121,13 +121,13 @@ fn document(subject: &Subject, all: &[Subject]) -> Value {
 /// Lists the identities and groups that have a permission.
 pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let (holders, is_cut) = Client::connect(host).await?.who(right.parts()).await?;
+    let (holders, is_truncated) = Client::connect(host).await?.who(right.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
         out::line("\nRoot on a manager always has full access.")?;
     }
-    if is_cut {
+    if is_truncated {
         return Err(Failure::new(
             "this list is truncated; run 'coffer access ls' to see all bindings",
         ));

@@ -143,7 +143,7 @@ async fn apply(
     if !planned.refusal.is_empty() {
         return Err(Failure::new("nothing was changed: you are not allowed to apply this plan"));
     }
-    if !yes && planned.changes.iter().any(|change| change.takes_away) {
+    if !yes && planned.changes.iter().any(|change| change.reduces_access) {
         if !io::stdin().is_terminal() {
             return Err(Failure::new(
                 "nothing was changed: this plan removes access, and standard input is not a terminal; pass --yes to confirm",
@@ -207,14 +207,14 @@ fn summary(plan: &PolicyPlan) -> String {
     if plan.changes.is_empty() {
         return "No changes: access already matches the file.".to_owned();
     }
-    let taking = plan.changes.iter().filter(|change| change.takes_away).count();
+    let taking = plan.changes.iter().filter(|change| change.reduces_access).count();
     let all = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
     format!("{all}, {taking} removing access. Index: {}", plan.index)
 }
 
 fn fields(plan: &PolicyPlan) -> Value {
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let change = |one: &FactChange| json!({"Before": non_empty(&one.before), "After": non_empty(&one.after), "TakesAway": one.takes_away});
+    let change = |one: &FactChange| json!({"Before": non_empty(&one.before), "After": non_empty(&one.after), "ReducesAccess": one.reduces_access});
     json!({
         "Index": plan.index,
         "Changes": plan.changes.iter().map(change).collect::<Value>(),

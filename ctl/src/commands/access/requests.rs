@@ -20,11 +20,11 @@ const COLUMNS: &[Column] = &[
     shown("Requester", "REQUESTER"),
     shown("Role", "ROLE"),
     shown("Names", "NAMES"),
-    shown("For", "FOR"),
+    shown("Duration", "FOR"),
     shown("Status", "STATUS"),
     shown("Reason", "REASON"),
     hidden("ClosedBy", "CLOSED BY"),
-    hidden("Ends", "ENDS"),
+    hidden("Expires", "EXPIRES"),
     hidden("Adds", "ADDS"),
 ];
 
@@ -41,9 +41,9 @@ pub(super) async fn run(host: &Host, command: RequestCommand) -> Result<(), Fail
 
 async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     let RequestArgs { lasts_ns, reason, quiet, role, names } = args;
-    let lasts_secs = lasts_ns / human::NS_PER_SEC.unsigned_abs();
+    let duration_secs = lasts_ns / human::NS_PER_SEC.unsigned_abs();
     let client = Client::connect(host).await?;
-    let (request, approvers) = client.request_role(role, &names, lasts_secs, reason).await?;
+    let (request, approvers) = client.request_role(role, &names, duration_secs, reason).await?;
     if quiet {
         return Ok(out::line(request.id)?);
     }
@@ -51,7 +51,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
         let subject = request.binding.clone().unwrap_or_default().subject;
         format!(
             "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
-            lifetime(lasts_secs)
+            lifetime(duration_secs)
         )
     } else {
         let (who, until) = (approvers.join(", "), human::to_the_second(request.until));
@@ -83,7 +83,7 @@ fn row(request: &AccessRequest) -> Row {
         binding.subject,
         binding.role,
         binding.names,
-        lifetime(request.lasts_secs),
+        lifetime(request.duration_secs),
         request.status.clone(),
         request.reason.clone(),
         request.closed_by.clone(),
@@ -131,7 +131,7 @@ fn screen(request: &AccessRequest) -> String {
         binding.subject,
         binding.role,
         binding.names,
-        lifetime(request.lasts_secs),
+        lifetime(request.duration_secs),
         request.reason,
         additions(request).join("\n  ")
     )

@@ -1,5 +1,6 @@
 //! `coffer access trust` and `token`: logins for pipelines and other programs.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{IssuerKind, JwtLogin, Kind, Names, Verb};
@@ -54,7 +55,7 @@ async fn add(
     host: &Host,
     args: &ProgramArgs,
     until: i64,
-    way: NewLoginMethod,
+    method: NewLoginMethod,
 ) -> Result<(AddedLogin, String), Failure> {
     let ProgramArgs { role, names, addr, yes, name } = args;
     let binding =
@@ -65,7 +66,8 @@ async fn add(
         confirm_all_names(host, binding)?;
     }
     let (client, addr) = (Client::connect(host).await?, addr.clone().unwrap_or_default());
-    let login = NewLogin { name: name.to_string(), binding: binding.clone(), addr, way: Some(way) };
+    let login =
+        NewLogin { name: name.to_string(), binding: binding.clone(), addr, method: Some(method) };
     let known = client.subjects().await?.into_iter().find(|one| one.name == name.as_str());
     let shared = known.as_ref().map(shared_rights);
     let added = client.add_login(login).await?;
@@ -104,13 +106,13 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let secret =
         names.as_ref().map(Names::as_str).filter(|one| !one.ends_with('*')).unwrap_or("NAME");
     let all = Client::connect(host).await?.issuers().await?.into_iter();
-    let mut all = all.filter_map(|listed| Some((listed.issuer?, listed.are_keys_given)));
-    let (issuer, are_keys_given) =
+    let mut all = all.filter_map(|listed| Some((listed.issuer?, listed.has_static_keys)));
+    let (issuer, has_static_keys) =
         all.find(|(one, _)| one.name == login.issuer().as_str()).unwrap_or_default();
     // Say how the issuer is verified, because another admin may have added it under a well-known
     // name but with custom keys or a custom CA.
     let trusted = match issuer.ca {
-        _ if are_keys_given => ", with keys supplied by an admin",
+        _ if has_static_keys => ", with keys supplied by an admin",
         Some(_) => ", with a CA supplied by an admin",
         None => "",
     };
@@ -161,9 +163,17 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     let until =
         args.end.resolve(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
-    let way = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
-    let (added, rights) = add(host, &args.program, 0, way).await?;
+    let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
+    let (added, rights) = add(host, &args.program, 0, method).await?;
     let (secret, token) = (Zeroizing::new(added.token_secret), added.token.unwrap_or_default());
+    if args.format.is_json() {
+        return Ok(out::json(&BTreeMap::from([
+            ("ID", token.id.as_str()),
+            ("Token", secret.as_str()),
+            ("URL", added.line.as_str()),
+            ("ExpiresAt", human::rfc3339(token.until).as_str()),
+        ]))?);
+    }
     if args.quiet {
         return Ok(out::line(secret.as_str())?);
     }

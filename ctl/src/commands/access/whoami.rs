@@ -41,7 +41,7 @@ fn screen(own: &WhoAmIResponse, context: &str) -> String {
     let limits = own.limits.iter().map(|limit| {
         format!(
             "{} of {} {} left, one more every {} s",
-            limit.left, limit.burst, limit.what, limit.every_secs
+            limit.remaining, limit.burst, limit.operation, limit.every_secs
         )
     });
     let limits = if own.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
@@ -57,7 +57,7 @@ fn screen(own: &WhoAmIResponse, context: &str) -> String {
 
 fn rights(own: &WhoAmIResponse) -> Vec<String> {
     if own.is_root {
-        return vec!["all: root on a manager needs no binding".to_owned()];
+        return vec!["all (root has full access on a manager)".to_owned()];
     }
     if own.bindings.is_empty() {
         return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
@@ -71,7 +71,7 @@ fn rights(own: &WhoAmIResponse) -> Vec<String> {
 
 fn fields(own: &WhoAmIResponse, context: &str) -> Value {
     let limits = own.limits.iter().map(|limit| {
-        json!({"What": limit.what, "Left": limit.left, "Burst": limit.burst, "EverySeconds": limit.every_secs})
+        json!({"Operation": limit.operation, "Remaining": limit.remaining, "Burst": limit.burst, "IntervalSeconds": limit.every_secs})
     });
     json!({
         "Identity": own.identity,

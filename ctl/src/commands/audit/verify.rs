@@ -36,7 +36,7 @@ pub(super) async fn verify(
             "Last": log.last,
             "Records": records(log),
             "Dropped": log.first.saturating_sub(1),
-            "Whole": log.whole,
+            "Intact": log.is_intact,
         });
         out::line(format.render(&fields, || out::printable(&plain(log)))?)?;
     }
@@ -51,7 +51,7 @@ fn records(log: &VerifiedLog) -> u64 {
 }
 
 fn plain(log: &VerifiedLog) -> String {
-    let VerifiedLog { hostname, log: name, first, first_at, last, whole, .. } = log;
+    let VerifiedLog { hostname, log: name, first, first_at, last, is_intact, .. } = log;
     let held = match records(log) {
         0 => "0 records".to_owned(),
         1 => "1 record".to_owned(),
@@ -69,7 +69,7 @@ fn plain(log: &VerifiedLog) -> String {
     };
     format!(
         "{hostname} {name}: {held}, {}{dropped}",
-        if *whole { "chain intact" } else { "CHAIN BROKEN" }
+        if *is_intact { "chain intact" } else { "CHAIN BROKEN" }
     )
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn summary_shows_retained_and_dropped_records() {
-        for (first, last, whole, expected) in [
+        for (first, last, is_intact, expected) in [
             (1, 0, true, "0 records, chain intact"),
             (1, 12, false, "12 records, 1 to 12, CHAIN BROKEN"),
             (
@@ -111,7 +111,7 @@ mod tests {
                 first,
                 first_at: 1_500_000_000,
                 last,
-                whole,
+                is_intact,
                 node: String::new(),
             };
             assert_eq!(plain(&log), format!("one reads: {expected}"));

@@ -21,7 +21,7 @@ fn judge(status: &StatusResponse) -> Vec<Finding> {
             what: WHAT,
             grade: if one.urgent { Grade::Bad } else { Grade::Poor },
             found: one.text,
-            hint: one.cure,
+            hint: one.hint,
         })
         .collect();
     if findings.is_empty() { vec![Finding::fine(WHAT, "healthy")] } else { findings }

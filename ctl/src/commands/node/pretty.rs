@@ -41,7 +41,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
                 ("Message", &node_message(node).unwrap_or_default()),
                 ("Availability", &capitalized(node.availability().word())),
                 ("Address", &node.addr),
-                ("Certificate", &certificate(node.certificate_end, now_ns)),
+                ("Certificate", &certificate(node.certificate_expiry, now_ns)),
             ],
         ),
         lines("Manager Status", &[("Raft Status", raft), ("Leader", leader)]),
@@ -119,7 +119,7 @@ mod tests {
             engine_version: "0.1.0".to_owned(),
             addr: "10.0.0.4".to_owned(),
             labels: Labels::from([("disk".to_owned(), "ssd".to_owned())]),
-            certificate_end: 86_400 * 90,
+            certificate_expiry: 86_400 * 90,
             unconfirmed: true,
             ..Node::default()
         }

@@ -32,7 +32,7 @@ impl RotationStep {
             RootPhase::Prepared => (1, "distributing the new root", 0),
             RootPhase::Trusting => (1, "distributing the new root", trusting),
             RootPhase::Reissuing => (2, "reissuing node certificates", certified),
-            RootPhase::Retiring if !rotation.is_taken_back => {
+            RootPhase::Retiring if !rotation.is_aborted => {
                 (3, "retiring the old root", trusting.min(certified))
             }
             RootPhase::Retiring | RootPhase::Withdrawing => {
@@ -64,7 +64,11 @@ pub(super) async fn watch(
             out::line(digest_line(&rotation))?;
         }
         let step = RotationStep::of(&rotation);
-        progress.show(&step.label())?;
+        let label = match pending_nodes(&rotation).filter(|_| progress.is_on_terminal()) {
+            Some(nodes) => format!("{} ({nodes})", step.label()),
+            None => step.label(),
+        };
+        progress.show(&label)?;
         let done = (step.number - 1) * rotation.nodes + step.nodes_done;
         progress.advance(done, STEPS * rotation.nodes);
         warn(warnings(&rotation).into_iter().filter(|text| printed.insert(text.clone())))?;
@@ -106,7 +110,7 @@ pub(super) fn to_json(rotation: &RootRotation) -> Value {
         "RotatedCACertificates": trusting,
         "WaitingFor": ids(&rotation.missing),
         "Skipped": ids(&rotation.stale),
-        "Aborted": rotation.is_taken_back,
+        "Aborted": rotation.is_aborted,
         "Compromised": rotation.is_compromised,
     })
 }
@@ -122,7 +126,7 @@ fn warn(warnings: impl IntoIterator<Item = String>) -> Result<(), Failure> {
 }
 
 fn digest_line(rotation: &RootRotation) -> String {
-    let suffix = if rotation.is_taken_back { " (aborted)" } else { "" };
+    let suffix = if rotation.is_aborted { " (aborted)" } else { "" };
     format!("desired root digest: sha256:{}{suffix}", HEXLOWER.encode(&rotation.digest))
 }
 
@@ -145,6 +149,14 @@ fn counters(certified: u64, trusting: u64, nodes: u64) -> String {
     )
 }
 
+/// Names the first node that the rotation is waiting for, briefly enough for the progress display.
+fn pending_nodes(rotation: &RootRotation) -> Option<String> {
+    let (first, others) = rotation.missing.split_first()?;
+    let name = if first.hostname.is_empty() { &first.id } else { &first.hostname };
+    let more = if others.is_empty() { String::new() } else { format!(" +{}", others.len()) };
+    Some(format!("waiting for {name}{more}"))
+}
+
 fn waiting_for(rotation: &RootRotation) -> Option<String> {
     let names: Vec<_> = rotation.missing.iter().map(node_name).collect();
     (!names.is_empty()).then(|| format!("waiting for {}", names.join(", ")))
@@ -161,13 +173,13 @@ fn stall_advice(rotation: &RootRotation) -> Option<String> {
 fn warnings(rotation: &RootRotation) -> Vec<String> {
     const NOT_CROSS_SIGNED: &str = "the new root cannot be cross-signed without the old root's \
                                     key; nodes that miss this rotation must rejoin";
-    let consequence = if rotation.is_compromised || rotation.is_unvouched {
+    let consequence = if rotation.is_compromised || rotation.lacks_cross_signature {
         "it must rejoin"
     } else {
         "it will catch up when it returns, or must rejoin if it trusts neither root"
     };
     let skipped = |node| format!("skipping unreachable node {}; {consequence}", node_name(node));
-    let is_unlinked = rotation.is_unvouched && !rotation.is_compromised;
+    let is_unlinked = rotation.lacks_cross_signature && !rotation.is_compromised;
     let first = is_unlinked.then(|| NOT_CROSS_SIGNED.to_owned());
     first.into_iter().chain(rotation.stale.iter().map(skipped)).collect()
 }
@@ -200,14 +212,15 @@ mod tests {
         assert!(warnings(&rotation())[0].contains("n4 (host); it will catch up"));
         let rejoin = "skipping unreachable node n4 (host); it must rejoin";
         assert_eq!(warnings(&RootRotation { is_compromised: true, ..rotation() }), [rejoin]);
-        let unlinked = warnings(&RootRotation { is_unvouched: true, ..rotation() });
+        let unlinked = warnings(&RootRotation { lacks_cross_signature: true, ..rotation() });
         assert!(unlinked[0].contains("cannot be cross-signed") && unlinked[1] == rejoin);
+        assert_eq!(pending_nodes(&rotation()).unwrap(), "waiting for host");
         assert!(stall_advice(&rotation()).unwrap().starts_with("still waiting for n2 (host)."));
     }
 
     #[test]
     fn aborted_rotation_is_marked() {
-        let line = digest_line(&RootRotation { is_taken_back: true, ..rotation() });
+        let line = digest_line(&RootRotation { is_aborted: true, ..rotation() });
         assert_eq!(line, "desired root digest: sha256:ab01 (aborted)");
     }
 }

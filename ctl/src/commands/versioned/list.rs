@@ -13,19 +13,19 @@ use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, labels_cel
 use crate::{clock, human, natural};
 
 const SECRET_COLUMNS: &[Column] = &[
-    ID_COLUMN,
+    ID_COLUMN.optional(),
     shown("Name", "NAME"),
     shown("Driver", "DRIVER"),
-    shown("CreatedAt", "CREATED"),
+    shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
     hidden("Labels", "LABELS"),
     shown("HeldBy", "HELD BY"),
 ];
 
 const CONFIG_COLUMNS: &[Column] = &[
-    ID_COLUMN,
+    ID_COLUMN.optional(),
     shown("Name", "NAME"),
-    shown("CreatedAt", "CREATED"),
+    shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
     hidden("Labels", "LABELS"),
 ];

@@ -24,7 +24,7 @@ impl Services for FakeService {
             created_at: CREATED_AT,
             updated_at: CREATED_AT,
             running_tasks: spec.replicas,
-            desired_tasks: spec.replicas,
+            desired_tasks: if spec.is_global { 1 } else { spec.replicas },
             spec: Some(spec.clone()),
             ..v1::Service::default()
         };

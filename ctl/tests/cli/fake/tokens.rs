@@ -15,7 +15,7 @@ impl Tokens for FakeService {
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
         let asked = request.into_inner();
-        let ends_at = asked
+        let expires_at = asked
             .ttl_secs
             .map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
         answer(v1::CreateTokenResponse {
@@ -23,7 +23,7 @@ impl Tokens for FakeService {
             listed: Some(v1::Token {
                 id: "tok3".to_owned(),
                 role: asked.role,
-                ends_at,
+                expires_at,
                 uses_max: asked.uses,
                 ..v1::Token::default()
             }),
@@ -41,7 +41,7 @@ impl Tokens for FakeService {
         };
         let second = v1::Token {
             id: "tok2".to_owned(),
-            standing: v1::TokenStanding::UsedUp.into(),
+            status: v1::TokenStatus::UsedUp.into(),
             created_at: 2 * HOUR,
             uses: 2,
             uses_max: Some(2),

@@ -171,7 +171,7 @@ fn cluster() -> Action {
         seat: coffer_core::node::seat::Seat::default(),
         pins: Vec::new(),
         certificate: String::new(),
-        certificate_end_secs: 0,
+        certificate_expiry_secs: 0,
         token: None,
         machine: coffer_core::node::Machine::default(),
         confirmed: None,

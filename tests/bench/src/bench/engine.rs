@@ -24,7 +24,7 @@ impl Engine {
     /// Sends a JSON request and returns the response. A non-2xx status becomes an error that
     /// includes the body.
     pub async fn call(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
-        self.send(method, path, ("application/json", body.as_bytes())).await
+        self.send(method, path, "application/json", body.as_bytes()).await
     }
 
     /// Like `call`, but accepts any content type.
@@ -32,7 +32,8 @@ impl Engine {
         &mut self,
         method: &str,
         path: &str,
-        (kind, body): (&str, &[u8]),
+        kind: &str,
+        body: &[u8],
     ) -> io::Result<Value> {
         let length = body.len();
         let head = format!(

@@ -156,7 +156,7 @@ impl Swarm {
     pub async fn import(&self, number: u16, name: &str, archive: &[u8]) -> io::Result<()> {
         let mut engine = Engine::connect(&self.socket(number)).await?;
         let path = format!("/images/create?fromSrc=-&repo={name}&tag=latest");
-        engine.send("POST", &path, ("application/x-tar", archive)).await.map(drop)
+        engine.send("POST", &path, "application/x-tar", archive).await.map(drop)
     }
 
     /// Sends a request to one of the engines.

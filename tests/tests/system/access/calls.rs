@@ -235,6 +235,20 @@ fn responses_hide_what_the_caller_may_not_see() {
 }
 
 #[test]
+fn reader_sees_hidden_holders_and_the_daemon_version() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let reader = Person::new("rita").invited(&node, "--role reader --names shop-*");
+    node.secret("shop-db", b"value");
+    node.service("bank-web", &["shop-db"], "sleep 1000");
+    wait_until("the holder is listed without its name", || {
+        reader.coffer("secret ls --format {{.HeldBy}}").stdout == "1: (hidden) (1)\n"
+    });
+    let expected = concat!("Server:\n Version:  ", env!("CARGO_PKG_VERSION"), "\n");
+    assert!(reader.coffer("version").assert_ok().ends_with(expected));
+}
+
+#[test]
 fn authorization_precedes_plugin_calls_and_value_comparisons() {
     let Some([node]) = serving_nodes() else { return };
     let plugins = node.scratch().path("plugins");
@@ -399,7 +413,7 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     };
     let logins_left = || {
         let own: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
-        own.limits[1].left
+        own.limits[1].remaining
     };
     for jti in 0..100 {
         assert_eq!(show(&sign(&forger, jti)).code(), Code::PermissionDenied);

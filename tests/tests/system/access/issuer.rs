@@ -31,14 +31,14 @@ pub(crate) enum Behavior {
     Redirects,
     Huge,
     WrongIssuerName,
-    /// Advertises this URL for its keys.
+    /// The issuer advertises this URL as the location of its signing keys.
     PointsAt(&'static str),
 }
 
 pub(crate) struct Issuer {
     scratch: Scratch,
     state: Arc<Mutex<State>>,
-    /// Dropping the runtime stops the server.
+    /// The runtime that runs the server. Dropping it stops the server.
     _runtime: Runtime,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct State {
     url: String,
     key: EcdsaKeyPair,
     pub(crate) behavior: Behavior,
-    /// How far ahead the issuer's clock is.
+    /// How far the issuer's clock is ahead of real time, in seconds.
     pub(crate) ahead_secs: u64,
     /// The number of requests for the discovery document.
     pub(crate) discovery_requests: u64,

@@ -70,7 +70,8 @@ impl Drop for Background {
 /// A user with `coffer`, Docker's client and an SSH key.
 pub(crate) struct Person {
     pub(crate) name: &'static str,
-    /// The network namespace, if not this host's.
+    /// The network namespace in which the user's commands run, or `None` for the host's own
+    /// namespace.
     host: Option<String>,
     agent: Option<Background>,
     home: Scratch,

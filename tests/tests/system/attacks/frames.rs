@@ -43,7 +43,7 @@ const WITH_LARGE: [&str; 3] = [
     "/coffer.v1.Managers/Admit",
     "/coffer.v1.Raft/Propose",
 ];
-/// Messages up to this size are sent to every call.
+/// Test messages of up to this size are sent to every RPC.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// Sends a flood, and returns how many frames were accepted before the server closed the connection

@@ -13,7 +13,7 @@ use super::{assert_serving, wait_settled};
 const SECRETS: usize = 12;
 const SECRET_BYTES: usize = 500_000;
 const BLOCK: u64 = 4096;
-/// The number of attempts to get through the test without a leader change.
+/// The maximum number of attempts to complete the test without a leader change.
 const TRIES: usize = 3;
 /// The blocks to damage. They lie after the cluster's initial entries and before the newest ones.
 const DAMAGED: std::ops::Range<u64> = (1 << 20) / BLOCK..(4 << 20) / BLOCK;

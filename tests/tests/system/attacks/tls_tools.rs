@@ -23,7 +23,8 @@ const PROGRAMS: [&str; 10] = [
     "libunbound8",
     "testssl.sh",
 ];
-/// The versions are pinned because findings change between releases.
+/// The Python packages to install. Their versions are pinned because findings change between
+/// releases.
 const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
 /// Accepted pkilint findings, with reasons.
 const ACCEPTED: [(&str, &str); 3] = [

@@ -24,7 +24,7 @@ struct IssueRequest {
     csr: Vec<u8>,
     #[prost(string, tag = "3")]
     token: String,
-    /// Set by nodes that run `cofferd`.
+    /// The supported feature level. Only nodes that run `cofferd` set this field.
     #[prost(uint32, tag = "1000")]
     coffer_level: u32,
 }

@@ -68,14 +68,14 @@ fn follower_takes_backups_and_keeps_the_newest() {
         (backups["LastVerifiedAt"].as_i64()? > 0).then_some(backups)
     });
     assert_eq!(text(&made, "LastVerifiedNodeID"), id(&nodes[1 - leads]), "{made}");
-    assert_eq!((&made["EverySecs"], &made["Keep"]), (&2.into(), &2.into()), "{made}");
+    assert_eq!((&made["IntervalSecs"], &made["Keep"]), (&2.into(), &2.into()), "{made}");
     let first = files(&dir).first().cloned().expect("a backup exists");
     wait_until("the oldest backup is pruned", || {
         let files = files(&dir);
         files.len() <= 3 && !files.contains(&first)
     });
     nodes[0].coffer(&["swarm", "update", "--backup-every", "0"]).assert_ok();
-    wait_until("the schedule is disabled", || backups(&nodes[1])["EverySecs"] == 0);
+    wait_until("the schedule is disabled", || backups(&nodes[1])["IntervalSecs"] == 0);
     wait_until("two backups and no partial file remain", || {
         let all = fs::read_dir(&dir).unwrap().count();
         all == 2 && files(&dir).len() == 2
@@ -107,7 +107,7 @@ fn failed_backup_is_reported_and_retried() {
     wait_until("the failure is reported", || warned(&node, "the last backup failed"));
     let failed = backups(&node);
     assert!(text(&failed, "Failure").contains("chmod go-w"), "{failed}");
-    assert!(failed["FailedInARow"].as_u64() >= Some(1), "{failed}");
+    assert!(failed["ConsecutiveFailures"].as_u64() >= Some(1), "{failed}");
     assert!(files(&dir).is_empty(), "a failed backup should leave no file");
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
     wait_until("a backup succeeds", || backups(&node)["LastVerifiedAt"].as_i64() > Some(0));
@@ -143,6 +143,6 @@ fn invalid_backup_schedule_is_rejected() {
         assert_eq!(run.code, Some(1), "{run:?}");
         assert!(run.stderr.contains(expected), "{expected}: {run:?}");
     }
-    assert_eq!(backups(&node)["EverySecs"], 0);
+    assert_eq!(backups(&node)["IntervalSecs"], 0);
     daemon.stop();
 }

@@ -9,7 +9,7 @@ fn root(node: &Node) -> String {
     node.coffer(&["swarm", "ca"]).assert_ok()
 }
 
-/// Configures the external CAs that sign for the current root.
+/// Configures the external CAs that sign certificates on behalf of the current root CA.
 fn sign_by(node: &Node, specs: &[String]) -> Run {
     let mut args = vec!["swarm", "update"];
     specs.iter().for_each(|spec| args.extend(["--external-ca", spec]));

@@ -1,7 +1,8 @@
 //! Tests data key distribution between managers.
 
-use coffer_tests::cluster::{form, leader, nodes, wait_for_newer_key};
-use coffer_tests::{Daemon, Node};
+use coffer_core::limits::MANAGER_SILENT_MS;
+use coffer_tests::cluster::{form, id, leader, nodes, status, wait_for_newer_key};
+use coffer_tests::{Daemon, Node, wait_until};
 
 fn shown(node: &Node) -> String {
     node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout
@@ -15,13 +16,31 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
     let mut before = 1;
     for by in &nodes {
         let output = by.coffer(&["swarm", "rotate-keys"]).assert_ok();
-        assert!(output.trim_end().ends_with("the old keys are destroyed."), "{output}");
+        assert!(output.trim_end().ends_with("destroy the old keys."), "{output}");
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {
             assert_eq!(shown(node), "c2hvd24=\n");
         }
     }
     daemons.into_iter().for_each(Daemon::stop);
+}
+
+#[test]
+fn rotation_names_the_manager_that_keeps_old_keys() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let leader = leader(&nodes.each_ref());
+    let (offline, follower) = ((leader + 1) % 3, &nodes[(leader + 2) % 3]);
+    let offline_id = id(&nodes[offline]);
+    daemons.remove(offline).kill();
+    wait_until("the manager is reported as unreachable", || {
+        let status = status(follower).unwrap_or_default();
+        let mut managers = status["Managers"].as_array().into_iter().flatten();
+        managers.any(|manager| manager["SilentMs"].as_u64() >= Some(MANAGER_SILENT_MS))
+    });
+    let output = follower.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    assert!(output.contains(&format!("Manager {offline_id} (")), "{output}");
+    assert_eq!(output.matches("keeps the old keys").count(), 1, "{output}");
 }
 
 // Case 33.

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How long a write may wait for a new leader on a very busy machine. On an idle machine the wait
 /// is well under a second (docs/notes/performance.md).
 const ELECTION: Duration = Duration::from_secs(20);
-/// The longest that a call waits without a majority, plus a margin.
+/// The maximum time that a call waits when no majority is available, plus a safety margin.
 const BOUND: Duration = Duration::from_secs(25);
 
 /// How long a leader can be silent before managers stop reporting it as the leader.

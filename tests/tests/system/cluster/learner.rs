@@ -12,7 +12,7 @@ use coffer_tests::{Wire, wait_until};
 /// The number of secrets, which add up to about 40 MB.
 const SECRETS: usize = 80;
 const SECRET_BYTES: usize = 500_000;
-/// The longest that a write may take during the join, on a very busy machine.
+/// The time limit for a write while a node is joining. It allows for a very busy machine.
 const STALL: Duration = Duration::from_secs(15);
 /// The number of baseline writes before the join.
 const BEFORE: usize = 300;

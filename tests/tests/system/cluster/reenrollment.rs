@@ -24,11 +24,11 @@ fn writes(node: &Node, name: &str) -> bool {
 }
 
 fn certificate_expiry(node: &Node) -> i64 {
-    status(node).and_then(|status| status["CertificateEnd"].as_i64()).unwrap_or(0)
+    status(node).and_then(|status| status["CertificateExpiry"].as_i64()).unwrap_or(0)
 }
 
 fn is_connected(worker: &Node) -> bool {
-    status(worker).is_some_and(|status| !text(&status, "SessionThrough").is_empty())
+    status(worker).is_some_and(|status| !text(&status, "ConnectedManager").is_empty())
 }
 
 /// One manager misses a root rotation and has to catch up by asking the others. Then the whole

@@ -8,7 +8,7 @@ const DAY: i64 = 86_400;
 
 /// Returns the expiry of a manager's certificate, in Unix seconds.
 fn certificate_expiry(node: &Node) -> Option<i64> {
-    status(node)?["CertificateEnd"].as_i64()
+    status(node)?["CertificateExpiry"].as_i64()
 }
 
 /// Returns the date on a manager's clock, taken from a fresh audit record.

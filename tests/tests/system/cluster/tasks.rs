@@ -79,7 +79,7 @@ fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
 
     first.coffer(&["node", change, &own]).assert_ok();
     wait_until("the node has its new role", || {
-        let is_worker = |status: Value| status["SessionThrough"].is_string();
+        let is_worker = |status: Value| status["ConnectedManager"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
     wait_listed(&first, &own, listed);

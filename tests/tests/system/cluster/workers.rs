@@ -10,7 +10,7 @@ const NO_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't b
 
 /// Returns the manager that a worker is connected to, or an empty string if it has no session.
 fn session_manager(worker: &Node) -> String {
-    status(worker).map_or_else(String::new, |status| text(&status, "SessionThrough"))
+    status(worker).map_or_else(String::new, |status| text(&status, "ConnectedManager"))
 }
 
 fn join_as_worker(worker: &Node, first: &Node) -> String {

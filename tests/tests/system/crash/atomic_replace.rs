@@ -13,8 +13,8 @@ use coffer_tests::disk::{FaultyDisk, Image, Operation};
 
 const NAME: &str = "file";
 
-/// Cuts power at every point while `new` replaces `old`, and again after a retry. `read` returns
-/// the file's contents.
+/// Simulates a power loss at every step of replacing `old` with `new`, and again after the
+/// replacement is retried. `read` returns the file's contents.
 fn try_all<T: PartialEq + std::fmt::Debug>(
     old: T,
     new: T,

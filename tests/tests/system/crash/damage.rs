@@ -11,7 +11,7 @@ use coffer_tests::disk::{FaultyDisk, Image};
 use crate::crash::model::{LogContents, LogHistory, at, entry, open, open_as, vote, write};
 
 const BLOCK: usize = 4096;
-/// The size of an entry that fills most of a block.
+/// The payload size, in bytes, of an entry that fills most of a disk block.
 const WIDE: usize = 3600;
 
 /// The result of opening a log.
@@ -46,14 +46,14 @@ fn is_refused_at(image: &Image, file: &str, place: &str, offsets: std::ops::Rang
     }
 }
 
-/// The file that records the newest segment's number.
+/// The name of the file that records the newest segment's number.
 const MARK: &str = "mark";
 
 fn segment(number: u64) -> String {
     format!("{number:016x}.seg")
 }
 
-/// Changes a file's bytes.
+/// Returns a copy of a disk image in which `change` has been applied to the contents of `file`.
 fn altered(image: &Image, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> Image {
     let mut bytes = image.get(file).expect("the file is there").to_vec();
     change(&mut bytes);
@@ -77,7 +77,8 @@ fn two_segments(size: usize) -> LogHistory {
     history
 }
 
-/// The offsets at which each segment's last batch ends. The second segment's seal starts there.
+/// The offset at which the last batch of the first segment ends. `END_OF_SECOND` is the same offset
+/// for the second segment, whose seal record starts there.
 const END_OF_FIRST: usize = 6 * BLOCK;
 const END_OF_SECOND: usize = 5 * BLOCK;
 

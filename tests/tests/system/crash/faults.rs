@@ -147,7 +147,8 @@ fn acknowledged_writes_survive_any_failing_disk_call() {
     println!("{lives} runs with a failure in {:?}", started.elapsed());
 }
 
-/// Fails each call of one kind in turn, one per run. Returns the number of runs.
+/// Runs the workload repeatedly, failing a different disk call of the given kind each time. Returns
+/// the number of runs.
 fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> usize {
     for after in 0.. {
         let disk = FaultyDisk::default();

@@ -24,8 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const HANGS_AFTER: Duration = Duration::from_millis(200);
 const LOST_AFTER: Duration = Duration::from_millis(600);
 
-/// Starts a single manager with its log on `disk`. Also returns a channel of lost-disk
-/// notifications.
+/// Starts a single manager with its log on `disk`. Also returns a channel that receives a
+/// notification when the manager considers its disk lost.
 async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, Duration)>) {
     let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
     let ring = Keyring::first(|key| key.fill(3)).unwrap();

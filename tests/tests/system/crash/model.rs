@@ -34,7 +34,7 @@ impl From<Recovered> for LogContents {
 }
 
 impl LogContents {
-    /// Returns the contents after one more submission.
+    /// Returns the expected contents of the log after `records` are submitted.
     pub fn after(&self, records: &[Record]) -> Self {
         let mut next = self.clone();
         for record in records {
@@ -140,13 +140,13 @@ pub fn write(writer: &LogWriter, records: Vec<Record>) {
 /// A log on a disk, with its expected contents after each submission.
 pub struct LogHistory {
     pub disk: FaultyDisk,
-    /// The state after `n` submissions, at index `n`.
+    /// The expected contents over time. Element `n` holds the contents after `n` submissions.
     pub states: Vec<LogContents>,
     log: Option<Log>,
 }
 
-/// Decodes a mark in the disk recording. Mark `2n` means that submission `n` was submitted, and
-/// `2n + 1` that it was acknowledged.
+/// Decodes a marker in the recorded disk operations. Marker `2n` is recorded when submission `n` is
+/// sent, and marker `2n + 1` when it is acknowledged.
 pub fn submitted(mark: u64) -> Option<usize> {
     mark.is_multiple_of(2).then(|| usize::try_from(mark / 2).unwrap())
 }
@@ -166,7 +166,8 @@ impl LogHistory {
         self.states.last().expect("the initial state always exists")
     }
 
-    /// Submits records, and marks both the submission and its acknowledgment in the disk recording.
+    /// Submits records, and adds markers for the submission and its acknowledgment to the recorded
+    /// disk operations.
     pub fn submit(&mut self, records: Vec<Record>) -> Receiver<std::io::Result<()>> {
         let next = self.last().after(&records);
         self.states.push(next);

@@ -16,7 +16,7 @@ const SEGMENT_HEAD: usize = 4096;
 struct Sealed(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
 
 impl Sealed {
-    /// Records everything that was written to a disk.
+    /// Records the salt, counter and ciphertext of each batch that was written to a disk.
     fn look_at(&mut self, disk: &FaultyDisk) {
         let (base, operations) = disk.recording();
         let mut salts = BTreeMap::new();

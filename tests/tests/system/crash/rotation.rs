@@ -28,7 +28,8 @@ use coffer_tests::disk::{FaultyDisk, Image, Operation};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use tokio::task::JoinHandle;
 
-/// The value sizes, which total more than one `Reseal` command can hold.
+/// The sizes of the test secrets, in bytes. Together they exceed what one `Reseal` command can
+/// hold.
 const SIZES: [usize; 7] = [1, 16, 5_000, 400_000, 400_000, 400_000, 100];
 
 /// A running manager and its key rotation task.
@@ -75,7 +76,8 @@ impl Running {
         assert_eq!(count, SIZES.len());
     }
 
-    /// Reads continuously until only one key is left and no value needs an older one.
+    /// Reads the secrets repeatedly until the rotation finishes, that is, until only one data key
+    /// is left and no value is encrypted with an older key.
     pub(crate) async fn until_rotated(&self) {
         let done = async {
             while self.is_rotating() {
@@ -120,7 +122,7 @@ fn limits(scratch: &Scratch) -> Limits {
     }
 }
 
-/// Returns the disk image of a cluster with secrets.
+/// Creates a cluster that holds the test secrets, and returns an image of its disk.
 pub(crate) async fn cluster(scratch: &Scratch) -> Image {
     let founding = ClusterInitOptions {
         hostname: "here".into(),

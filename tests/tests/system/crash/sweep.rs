@@ -13,7 +13,7 @@ use crate::crash::model::{
     Log, LogContents, LogHistory, acknowledged, at, entry, open, run_workload, submitted, write,
 };
 
-/// The default workload length, which includes each kind of step twice.
+/// The default number of steps in the workload. This is enough to run each kind of step twice.
 const STEPS: usize = 28;
 const STEPS_VARIABLE: &str = "COFFER_CRASH_STEPS";
 /// The number of failures to print in full.
@@ -23,7 +23,8 @@ fn steps() -> usize {
     std::env::var(STEPS_VARIABLE).map_or(STEPS, |steps| steps.parse().expect("a number of steps"))
 }
 
-/// The number of states that a sweep has tried, and its failures.
+/// The progress of one test that tries every crash point: the number of disk states checked, and
+/// the failures found.
 struct Sweep {
     name: &'static str,
     seed: u64,
@@ -91,8 +92,8 @@ fn survives(
     is_same.then_some(()).ok_or_else(|| format!("after another write: {}", again.known.brief()))
 }
 
-/// Replays a history, and calls `here` with the allowed states at each point where a power loss
-/// matters.
+/// Replays the recorded disk operations. At each point where a power loss could affect the result,
+/// calls `here` with the range of states that the log may recover to.
 fn walk(history: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
     let mut outage = Outage::of(&history.disk);
     let (mut handed, mut acked) = (0, 0);

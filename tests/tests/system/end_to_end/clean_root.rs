@@ -14,9 +14,10 @@ use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{first_with_argument, with_argument};
 use coffer_tests::{Run, Scratch, skipped, wait_until};
 
-/// The time allowed to get from a clean machine to a secret in a running service.
+/// The time limit for setting up a clean machine and delivering the first secret to a running
+/// service.
 const FIRST_SECRET: Duration = Duration::from_secs(60);
-/// The timeout for a command inside the machine, in seconds. A reload takes at most 120.
+/// The timeout for a command inside the machine, in seconds. A reload takes at most 120 seconds.
 const COMMAND_SECS: &str = "150";
 
 /// A script that builds two versions of the package from the binaries in `$1` and the source tree

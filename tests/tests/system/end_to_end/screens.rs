@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
+use coffer_core::limits::PAGE_DEFAULT;
 use coffer_tests::cluster::{form, nodes};
 use coffer_tests::node::clean;
-use coffer_tests::{Node, Run, binaries, skipped};
+use coffer_tests::{Node, Run, binaries, skipped, wait_until};
 use serde_json::Value;
+
+use crate::access::people::serving;
 
 fn piped(node: &Node, args: &str) -> Run {
     node.coffer(&args.split(' ').collect::<Vec<_>>())
@@ -49,14 +52,60 @@ fn output_fits_the_terminal_and_respects_no_color() {
         assert!(on_terminal(&node, "", args).contains("\u{1b}[1m"), "{args} has a bold heading");
         assert!(!piped(&node, args).stdout.contains('\u{1b}'), "{args}");
     }
-    assert!(on_terminal(&node, "", "node ls").contains("\u{1b}[32mReady"));
+    assert!(on_terminal(&node, "NO_COLOR=", "node ls").contains("\u{1b}[32mReady"));
     assert!(on_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31mError"));
 }
 
 #[test]
-fn read_only_commands_support_json_output() {
+fn long_names_do_not_turn_the_table_into_a_list() {
+    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let _daemon = node.start_cluster();
+    node.secret(&"n".repeat(64), b"value");
+    let screen = on_terminal(&node, "NO_COLOR=1", "secret ls");
+    let header: Vec<_> = screen.lines().next().unwrap().split_whitespace().collect();
+    assert_eq!(header, ["NAME", "UPDATED"], "{screen}");
+}
+
+#[test]
+fn audit_mentions_its_default_limit_once_reached() {
+    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let _daemon = node.start_cluster();
+    let has_notice = |args| on_terminal(&node, "", args).contains("Showing the last");
+    assert!(!has_notice("audit --changes"));
+    for number in 0..PAGE_DEFAULT {
+        node.secret(&format!("s{number}"), b"value");
+    }
+    wait_until("the notice appears", || has_notice("audit --changes"));
+    assert!(!has_notice("audit --changes --since 1h"));
+}
+
+#[test]
+fn volume_that_matches_no_node_causes_a_warning() {
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start_cluster();
+    node.secret("db", b"value");
+    let run = piped(&node, "volume create shop --secret db --constraint node.labels.app==typo");
+    assert!(run.stderr.contains("no node matches") && run.stdout == "shop\n", "{run:?}");
+}
+
+#[test]
+fn errors_explain_which_token_or_key_is_expected() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start();
+    for (args, hint) in [
+        ("swarm join --token hvs.abc 127.0.0.1:1", "SWMTKN-1-"),
+        ("backup verify /dev/null", "--identity"),
+    ] {
+        let run = piped(&node, args);
+        assert!(run.code == Some(1) && run.stderr.contains(hint), "{run:?}");
+    }
+}
+
+#[test]
+fn read_only_commands_support_json_output() {
+    let Some([node]) = nodes().map(|nodes| nodes.map(serving)) else { return };
+    let _daemon = node.start_cluster();
+    assert_eq!(piped(&node, "swarm update --autolock=true").code, Some(0));
     add_service(&node);
     let stack = node.scratch().file("stack.yml", b"services: {web: {image: nginx}}");
     let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
@@ -73,6 +122,11 @@ fn read_only_commands_support_json_output() {
         ("audit checkpoint", "/Checkpoints/0"),
         ("service logs web", "/Line"),
         ("swarm join-token worker", "/Token"),
+        ("swarm join-token create --role worker", "/Token"),
+        ("swarm unlock-key", "/UnlockKey"),
+        ("access invite alice", "/URL"),
+        ("access token create ci", "/Token"),
+        (&format!("backup save -r {recipient} {backup}.2"), "/Index"),
         ("swarm ca", "/Certificate"),
         ("swarm ca --status", "/Rotation"),
         ("swarm ca bundle", "/Bundle"),

@@ -60,7 +60,7 @@ const STACKS: [Stack; 3] = [
     },
 ];
 
-/// A manager with its engine, and the client that deploys.
+/// A manager, its Docker engine, and the Docker client that deploys the stacks.
 struct Machine<'a> {
     engine: &'a Engine,
     node: &'a Node,

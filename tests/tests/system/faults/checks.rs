@@ -24,8 +24,8 @@ fn assert_valid(calls: &[Call]) {
     assert_eq!(judge(calls), Verdict::Linearizable);
 }
 
-/// Asserts that the version-based checker finds a violation, and checks whether the search finds it
-/// too.
+/// Asserts that the version-based checker reports a violation containing `word`. The search-based
+/// checker must find a violation if and only if `is_seen_without_versions` is set.
 fn assert_violation(calls: &[Call], word: &str, is_seen_without_versions: bool) {
     let found = violations(calls);
     assert!(found.iter().any(|one| one.contains(word)), "expected {word:?}: {found:?}");

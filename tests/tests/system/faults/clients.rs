@@ -28,8 +28,8 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// How long the first write may take after all faults are healed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the clients while `happens` executes. Returns their calls, and any failures to make
-/// progress afterward.
+/// Runs the clients until the `happens` closure returns. Returns the history of their calls, and a
+/// message for each progress check that failed afterward.
 pub fn run_during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
     let first = Client::new(nodes, 0, Instant::now());
     let (is_over, values, start) = (AtomicBool::new(false), AtomicU64::new(1), first.start);
@@ -87,7 +87,7 @@ impl Client {
         Self { number, wires: nodes.iter().map(Wire::lazy).collect(), start }
     }
 
-    /// Creates a register with the value zero, which no client writes.
+    /// Creates the config `key` with the initial value zero, which no client writes.
     fn create(&self, key: usize) -> Call {
         let spec = Some(ValueSpec { name: name(key) });
         let value = NewValue { spec, value: b"0".to_vec(), version_limit: 100 };

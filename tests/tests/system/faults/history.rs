@@ -10,7 +10,7 @@ pub struct Call {
     pub manager: usize,
     pub key: usize,
     pub start: u64,
-    /// `u64::MAX` if the outcome is unknown.
+    /// The time at which the call completed, or `u64::MAX` if its outcome is unknown.
     pub end: u64,
     pub what: CallKind,
 }

@@ -12,13 +12,14 @@ use rustix::process::Signal;
 
 use super::ring::FaultyCluster;
 
-/// The duration of a fault, which spans several elections.
+/// The upper bound on the random part of a fault's duration, in milliseconds. This is long enough
+/// for several elections.
 const FAULT_DURATION_MS: usize = 2_500;
 const KINDS: usize = 19;
-/// The clock steps: an hour and a year, in both directions.
+/// The clock jumps to inject, in seconds: one hour and one year, both forward and backward.
 const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
 
-/// Injects faults for `length`, and then heals everything.
+/// Injects faults for the duration `length`, and then clears all faults.
 pub fn inject_faults(ring: &FaultyCluster, rng: &mut SeededRng, length: Duration) {
     let (start, is_over) = (Instant::now(), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -139,7 +140,8 @@ fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) ->
     }
 }
 
-/// Injects a fault into the faulty disk.
+/// Injects a disk fault on the manager that has the fault-injecting disk, and returns a description
+/// of the fault.
 fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
     let Some((at, disk)) = ring.disk() else { return "nothing".to_owned() };
     let what = match kind {
@@ -171,9 +173,9 @@ fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
     format!("the disk of {at} {what}")
 }
 
-/// Makes the guest join as a voter and leave again until `is_over` is set. Steps that fail because
-/// of other faults are retried. The guest never rejoins while its previous identity is still a
-/// member.
+/// Makes the extra (guest) manager repeatedly join as a voter and leave, until `is_over` is set.
+/// Steps that fail because of other faults are retried. The guest never rejoins while its previous
+/// identity is still a member.
 pub fn cycle_guest(ring: &FaultyCluster, is_over: &AtomicBool, start: Instant) -> usize {
     let goes_on = || !is_over.load(Ordering::Relaxed);
     let mut visits = 0;

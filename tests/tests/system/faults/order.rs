@@ -22,8 +22,8 @@ pub fn violations(calls: &[Call]) -> Vec<String> {
 
 type Wrong = Vec<String>;
 
-/// Visits the calls in the order they started. Each is passed along with the highest-valued call
-/// that completed before it started.
+/// Calls `look` for each call, in order of start time. The second argument is the call with the
+/// highest `of` value among those that completed before this call started.
 fn after(
     calls: &[&Call],
     mut look: impl FnMut(&Call, Option<(&Call, u64)>),
@@ -47,8 +47,8 @@ fn after(
     }
 }
 
-/// Checks that no response has a lower index than one that completed before the call started, on
-/// any key.
+/// Checks that log indexes never go backward: a call's response must not have a lower index than
+/// any response received before the call started, regardless of key.
 fn indexes(calls: &[Call], found: &mut Wrong) {
     let calls: Vec<&Call> = calls.iter().collect();
     let look = |call: &Call, highest: Option<(&Call, u64)>| {

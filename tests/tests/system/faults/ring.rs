@@ -11,20 +11,21 @@ use rustix::process::Signal;
 
 /// The managers and the proxies between them.
 pub struct FaultyCluster<'a> {
-    /// The permanent managers.
+    /// The managers that remain members throughout the test.
     pub nodes: &'a [Node],
     pub guest: &'a Node,
     daemons: Vec<Mutex<Option<Daemon<'a>>>>,
     proxies: Proxies,
     /// The faulty disk, with the index of its manager.
     disk: Option<(usize, BadDisk)>,
-    /// The random source that decides what the disk keeps after a power loss.
+    /// The random number generator that decides which unflushed data survives a power loss.
     rng: Mutex<SeededRng>,
-    /// Whether clocks can be set.
+    /// Whether the test can change the managers' clocks, which requires libfaketime.
     pub has_clocks: bool,
 }
 
-/// Returns `COUNT` nodes plus a guest. Each advertises its proxy's address instead of its own.
+/// Returns `COUNT` nodes, plus a guest node that will repeatedly join and leave. Each node
+/// advertises its proxy's address instead of its own.
 pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
     let nodes: Option<Vec<Node>> = (0..=COUNT).map(|_| Node::for_test()).collect();
     let prepared = |node: Node| {
@@ -38,8 +39,8 @@ pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
 }
 
 impl<'a> FaultyCluster<'a> {
-    /// Starts the nodes, and forms a cluster from all but the last, which is the guest. One manager
-    /// gets a faulty disk.
+    /// Starts the nodes, and forms a cluster from all but the last one, which joins and leaves
+    /// later as a guest. One manager gets a faulty disk.
     pub fn form(nodes: &'a [Node], seed: u64) -> Self {
         let routes = nodes.iter().map(|node| {
             let address =
@@ -66,7 +67,7 @@ impl<'a> FaultyCluster<'a> {
         ring
     }
 
-    /// Joins a node through the first manager. Returns whether that succeeded.
+    /// Joins a node to the cluster through the first manager. Returns whether the join succeeded.
     pub fn join(&self, node: &Node) -> bool {
         let output = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
         let proxy_addr = self.nodes[0].advertised().expect("the node has an address");
@@ -91,7 +92,7 @@ impl<'a> FaultyCluster<'a> {
         self.nodes.get(at).unwrap_or(self.guest)
     }
 
-    /// Heals a manager's disk, and starts the manager unless it is running.
+    /// Clears any faults on a manager's disk, and starts the manager if it is not running.
     pub fn start(&self, at: usize) {
         let mut daemon = self.daemon(at);
         if let Some(disk) = self.disk_of(at) {
@@ -114,7 +115,8 @@ impl<'a> FaultyCluster<'a> {
         }
     }
 
-    /// Kills a manager with SIGKILL. If it has the faulty disk, that also loses power.
+    /// Kills a manager with SIGKILL. If the manager uses the faulty disk, also simulates a power
+    /// loss on that disk.
     pub fn kill(&self, at: usize) {
         self.proxies.set_pid(at, None);
         let Some(daemon) = self.daemon(at).take() else { return };

@@ -35,7 +35,7 @@ impl SupervisedCluster<'_> {
         self.daemons[at] = Some(Daemon::start(node, node.supervisor()));
     }
 
-    /// Injects one fault, heals it, and returns a description.
+    /// Injects one fault, clears it again, and returns a description of the fault.
     fn inject_fault(&mut self, rng: &mut SeededRng) -> String {
         let (kind, at) = (rng.below(KINDS), rng.below(self.nodes.len()));
         let lasts =

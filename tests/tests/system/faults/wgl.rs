@@ -17,7 +17,7 @@ pub enum Verdict {
     Unknown,
 }
 
-/// Checks the calls on one key.
+/// Checks whether the calls on a single key are linearizable.
 pub fn judge(calls: &[Call]) -> Verdict {
     let mut calls = calls.to_vec();
     // A write with an unknown outcome can be dropped if it was never read.
@@ -74,8 +74,8 @@ impl Search<'_> {
         (0..self.calls.len()).all(|at| is_set(done, at) || self.calls[at].end == u64::MAX)
     }
 
-    /// Returns the first call at or after `from` that can come next and leads to an unvisited
-    /// state.
+    /// Returns the first call, at index `from` or later, that may be ordered next and leads to a
+    /// state that the search has not visited.
     fn next(&mut self, done: &[u64], value: u64, from: usize) -> Option<usize> {
         let open = |at: &usize| !is_set(done, *at);
         let first_end = (0..self.calls.len()).filter(open).map(|at| self.calls[at].end).min()?;

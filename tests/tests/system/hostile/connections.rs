@@ -18,7 +18,7 @@ const TOO_MANY: usize = 1_100;
 /// free slot.
 const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
 
-/// A generator for a flood's next frames, given the number already sent.
+/// A function that generates the next frames of a flood, given the number already sent.
 type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 
 /// Reads from a connection until the daemon closes it.

@@ -132,7 +132,7 @@ impl Api<'_> {
         (response == *b"HTTP/1.1 200").then_some(stream)
     }
 
-    /// Waits until the other side closes.
+    /// Waits until the server closes the connection.
     fn wait_for_close(&self, mut stream: TlsStream<TcpStream>) {
         let mut response = Vec::new();
         let ended = async {

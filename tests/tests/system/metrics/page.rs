@@ -50,7 +50,7 @@ fn leader_reports_each_managers_progress() {
         ("coffer_nodes{state=\"ready\"}", 2.0),
         ("coffer_refusals_total{reason=\"name_taken\"}", 1.0),
         ("coffer_calls_total{code=\"AlreadyExists\"}", 1.0),
-        ("coffer_disk_hanging", 0.0),
+        ("coffer_disk_stalled", 0.0),
     ] {
         assert_eq!(value(name), expected, "{name}");
     }
@@ -64,8 +64,8 @@ fn leader_reports_each_managers_progress() {
         "coffer_disk_free_bytes",
         "coffer_values_memory_bytes",
         "process_resident_memory_bytes",
-        "coffer_root_certificate_end_timestamp_seconds",
-        &of("coffer_certificate_end_timestamp_seconds", &own),
+        "coffer_root_certificate_expiry_timestamp_seconds",
+        &of("coffer_certificate_expiry_timestamp_seconds", &own),
         &of("coffer_raft_member_matched_index", &second_id),
     ] {
         assert!(value(name) > 0.0, "{name}");

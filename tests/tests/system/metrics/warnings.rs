@@ -82,7 +82,7 @@ impl<'a> WatchedNode<'a> {
         let status: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
         let given = status["Warnings"].as_array().cloned().unwrap_or_default();
         let warnings = given.iter().map(|one| {
-            assert!(one["Cure"].as_str().is_some_and(|hint| !hint.is_empty()), "{run:?}");
+            assert!(one["Hint"].as_str().is_some_and(|hint| !hint.is_empty()), "{run:?}");
             (one["Text"].as_str().unwrap_or_default().to_owned(), one["Urgent"] == true)
         });
         let warnings: Vec<_> = warnings.collect();
@@ -104,7 +104,7 @@ impl<'a> WatchedNode<'a> {
         let grade = if row.is_urgent { "bad" } else { "poor" };
         found["Findings"].as_array().is_some_and(|all| {
             all.iter().any(|one| {
-                one["Grade"] == grade && row.is(one["Found"].as_str().unwrap_or_default())
+                one["Grade"] == grade && row.is(one["Message"].as_str().unwrap_or_default())
             })
         })
     }

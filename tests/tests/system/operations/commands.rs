@@ -58,7 +58,7 @@ impl Operation {
         (Self::Move, 4),
     ];
 
-    /// The changes that run while a manager is kept offline.
+    /// The operations that may be run while a manager is kept offline.
     pub const CHANGES: [Self; 10] = [
         Self::Promote,
         Self::Demote,
@@ -113,7 +113,8 @@ impl Cluster<'_> {
         });
     }
 
-    /// Runs an operation without faults, if it applies to any machine.
+    /// Runs an operation without injecting faults. Does nothing if no machine is eligible for the
+    /// operation.
     pub(super) fn run_to_completion(&mut self, operation: Operation) {
         // The short CI run has no time to wait for a root rotation.
         let is_slow = operation == Operation::RotateRoot && self.journal.total("command") > 50;
@@ -122,7 +123,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Chooses the machines for an operation. Returns `None` if it does not apply now.
+    /// Chooses the machines for an operation. Returns `None` if the operation is not possible in
+    /// the cluster's current state.
     fn plan(&mut self, operation: Operation) -> Option<Plan> {
         let manager = self.pick(|one| one.is_running() && one.vote != Vote::No)?;
         let target = self.pick_target(operation)?;
@@ -216,7 +218,8 @@ impl Cluster<'_> {
         }
     }
 
-    /// Marks everything that the command could change as unknown.
+    /// Marks the state that the command could change as unknown in the operator's view of the
+    /// cluster.
     fn assume_any_outcome(&mut self, plan: &Plan) {
         let machine = &mut self.machines[plan.target];
         match plan.operation {

@@ -50,7 +50,8 @@ impl Cluster<'_> {
         self.machines[victim].reset_connections();
     }
 
-    /// Keeps a manager offline through a change and a full outage, and then starts it first.
+    /// Keeps one manager offline while the cluster is changed and all other nodes are stopped. That
+    /// manager is then the first to restart.
     pub(super) fn keep_manager_offline_during_change(&mut self) {
         if self.count(|one| one.vote == Vote::Yes) < 3 {
             return;
@@ -69,7 +70,8 @@ impl Cluster<'_> {
         self.check_majority_serves();
     }
 
-    /// Sleeps for a random time below `millis_max`, favoring short times.
+    /// Sleeps for a random duration of less than `millis_max` milliseconds. Short durations are
+    /// more likely.
     pub(super) fn pause(&mut self, millis_max: usize) {
         let millis = self.random.below(millis_max) >> self.random.below(4);
         thread::sleep(Duration::from_millis(millis.try_into().unwrap()));

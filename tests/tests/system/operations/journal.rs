@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 pub struct Journal {
     seed: u64,
     start: Instant,
-    /// Counts by category ("command", "fault", ...) and name.
+    /// The number of steps so far, keyed by category (such as "command" or "fault") and name.
     counts: BTreeMap<(&'static str, String), usize>,
     durations: BTreeMap<&'static str, Vec<Duration>>,
 }
@@ -16,7 +16,8 @@ impl Journal {
         Self { seed, start: Instant::now(), counts: BTreeMap::new(), durations: BTreeMap::new() }
     }
 
-    /// Prints a line with the time of day in UTC, as the daemons' logs show it.
+    /// Prints a line prefixed with the UTC time of day, so that it can be matched against the
+    /// daemons' logs.
     pub fn note(&self, text: &str) {
         let millis = coffer_os::clock::now().nanos() / 1_000_000;
         let (secs, millis) = (millis / 1_000, millis % 1_000);

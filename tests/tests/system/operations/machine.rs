@@ -17,7 +17,7 @@ use serde_json::Value;
 
 const WORKER_THREADS: &str = "8";
 
-/// Whether a node is a voter, judging only by command results.
+/// Whether a node is a voter, as far as the operator can tell from the results of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
     Yes,
@@ -49,7 +49,8 @@ impl<'a> Machine<'a> {
         self.daemon.is_some() && !self.is_frozen
     }
 
-    /// Starts or resumes the daemon. A locked disk must open with a key that a command printed.
+    /// Starts or resumes the daemon. If its disk is locked, one of the unlock keys in the
+    /// `printed_keys` file must unlock it.
     pub fn start(&mut self, printed_keys: &Path) {
         self.resume();
         if self.daemon.is_some() {
@@ -110,7 +111,8 @@ impl<'a> Machine<'a> {
         self.id = None;
     }
 
-    /// Shuts down all of the daemon's TCP connections, through copies of its descriptors.
+    /// Shuts down all of the daemon's TCP connections by duplicating its socket descriptors into
+    /// this process.
     pub fn reset_connections(&self) {
         let Some(pid) = self.daemon.as_ref().map(Daemon::pid) else { return };
         let process = Pid::from_raw(pid.try_into().unwrap()).unwrap();

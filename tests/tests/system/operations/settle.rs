@@ -16,7 +16,7 @@ use super::{Cluster, Episode, NODES};
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a node must be continuously unhealthy before the operator may reset it.
 const RESET_AFTER: Duration = Duration::from_secs(15);
-/// Warnings that last until an operator acts. Any other warning must go away by itself.
+/// Warnings that persist until an operator intervenes. All other warnings must clear on their own.
 const LASTING_WARNINGS: [&str; 4] = [
     "two managers are no safer",
     "former manager",
@@ -24,7 +24,7 @@ const LASTING_WARNINGS: [&str; 4] = [
     "unlock key is pending",
 ];
 
-/// The cluster as its leader reports it.
+/// A snapshot of the cluster: the leader's node records, and each machine's status.
 struct Survey {
     leader: usize,
     /// The output of `coffer status` on each machine that is in a cluster.
@@ -163,7 +163,8 @@ impl Cluster<'_> {
         has_reset
     }
 
-    /// Returns the documented reason, if there is one, for which a node must leave and rejoin.
+    /// Returns the reason why a node must leave and rejoin the cluster, or `None` if none of the
+    /// documented reasons applies.
     fn reason_to_reset(&self, survey: &Survey, at: usize, since: Instant) -> Option<&'static str> {
         let (status, id) = (survey.statuses[at].as_ref()?, survey.id_of(at)?);
         if survey.voter(&id).is_some() {
@@ -182,9 +183,9 @@ impl Cluster<'_> {
         let unchanged = known.iter().filter(is_unchanged).count();
         // A worker needs to reach one manager that it knows. A former manager needs a majority of
         // them to confirm its demotion.
-        let is_worker = status["SessionThrough"].is_string();
+        let is_worker = status["ConnectedManager"].is_string();
         let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= known.len() };
-        if list(status, "Warnings").iter().any(|one| text(one, "Cure").contains("swarm leave")) {
+        if list(status, "Warnings").iter().any(|one| text(one, "Hint").contains("swarm leave")) {
             Some("left as its status advised")
         } else if self.episode.has_compromised_root {
             Some("left after missing a compromised rotation")
@@ -208,7 +209,7 @@ impl Cluster<'_> {
         for warning in list(status, "Warnings").iter().map(|warning| text(warning, "Text")) {
             require(LASTING_WARNINGS.iter().any(|part| warning.contains(part)), &warning)?;
         }
-        let is_worker = status["SessionThrough"].is_string();
+        let is_worker = status["ConnectedManager"].is_string();
         if record["Spec"]["Role"] == "worker" {
             require(survey.voter(&id).is_none(), "demoted, but still a voter")?;
             return require(is_worker, "demoted, but running as a manager");

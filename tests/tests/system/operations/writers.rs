@@ -1,4 +1,4 @@
-//! Clients that write throughout a run, one for each node, and the check that no write is lost.
+//! Runs one client per node that writes throughout the test, and checks that no write is lost.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -16,16 +16,17 @@ use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(400);
-/// The number of recent writes to keep. Older ones are deleted once they have been checked, so that
-/// key rotations stay fast.
+/// The number of recently written configs to keep. Older configs are deleted once they have been
+/// verified, so that key rotations stay fast.
 const KEPT: usize = 60;
 
-/// Acknowledged writes. Each is a config whose value is its name.
+/// A record of the acknowledged writes. Each write creates a config whose value equals its name.
 #[derive(Default)]
 pub struct Writes {
-    /// The name of each write that was not deleted, and when it was sent.
+    /// The config name and send time of each acknowledged write, excluding deleted configs.
     acknowledged: Mutex<Vec<(String, Instant)>>,
-    /// Writes that were checked, and that the clients delete as they go.
+    /// The names of configs that have been verified and are no longer needed. A client deletes one
+    /// of them after each successful write.
     obsolete: Mutex<Vec<String>>,
     total: AtomicUsize,
 }
@@ -62,7 +63,8 @@ impl Writes {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Asserts that every manager lists every write and can decrypt the oldest and the newest.
+    /// Asserts that every manager lists all acknowledged configs, and can decrypt the oldest and
+    /// the newest of them.
     pub fn check(&self, managers: &[&Node]) {
         let names: Vec<_> =
             self.acknowledged.lock().unwrap().iter().map(|(name, _)| name.clone()).collect();

@@ -65,7 +65,7 @@ fn acknowledged_writes_survive_power_loss() {
 #[test]
 fn nothing_is_acknowledged_after_a_failed_flush() {
     let check = "nothing_is_acknowledged_after_a_failed_flush";
-    assert_check_finds(check, &["flush-error-forgiven"], |planted| {
+    assert_check_finds(check, &["flush-error-ignored"], |planted| {
         let mut rng = SeededRng::new(SeededRng::seed());
         let node = planted.node();
         let disk = planted.disk(&node);
@@ -88,7 +88,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
 #[test]
 fn unpersisted_vote_cannot_elect_a_leader() {
     let check = "unpersisted_vote_cannot_elect_a_leader";
-    assert_check_finds(check, &["vote-answered-before-stored"], |planted| {
+    assert_check_finds(check, &["vote-sent-before-persisted"], |planted| {
         let nodes = planted.nodes::<3>();
         let disks = nodes.each_ref().map(|node| planted.disk(node));
         let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();

@@ -12,9 +12,9 @@ use tonic::Status;
 
 use super::{Verdict, assert_check_finds};
 
-/// A manager-only call. A follower responds that it is not the leader.
+/// The path of an RPC that only managers may call. A follower responds that it is not the leader.
 const READ_INDEX: &str = "/coffer.v1.Raft/ReadIndex";
-/// A term far higher than any election in a test reaches.
+/// A Raft term far higher than any that a test's elections can reach.
 const FAR_TERM: u64 = 1_000_000;
 
 /// An empty request message.
@@ -25,7 +25,7 @@ struct Empty {}
 #[test]
 fn audit_names_the_manager_that_forwarded_a_call() {
     let check = "audit_names_the_manager_that_forwarded_a_call";
-    assert_check_finds(check, &["forwarded-caller-believed"], |planted| {
+    assert_check_finds(check, &["forwarded-caller-trusted"], |planted| {
         let nodes = planted.nodes::<3>();
         let _daemons = form(&nodes);
         let first = leader(&nodes.each_ref());
@@ -98,7 +98,7 @@ fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec
 fn raft_calls_from_a_demoted_manager_are_rejected() {
     assert_check_finds(
         "raft_calls_from_a_demoted_manager_are_rejected",
-        &["demoted-member-believed"],
+        &["demoted-member-trusted"],
         |planted| {
             let nodes = planted.nodes::<3>();
             let daemons = form(&nodes);
@@ -114,7 +114,7 @@ fn raft_calls_from_a_demoted_manager_are_rejected() {
 fn raft_calls_from_a_removed_manager_are_rejected() {
     assert_check_finds(
         "raft_calls_from_a_removed_manager_are_rejected",
-        &["removed-member-believed"],
+        &["removed-member-trusted"],
         |planted| {
             let nodes = planted.nodes::<3>();
             let daemons = form(&nodes);
@@ -134,11 +134,11 @@ fn raft_calls_from_a_removed_manager_are_rejected() {
     );
 }
 
-/// Kills two of three managers, and requests the survivor's vote in their names, starting with the
-/// higher-ranked candidate.
+/// Kills two of three managers, and then impersonates each of them to request the survivor's vote.
+/// The candidate with the higher Raft ID asks first.
 #[test]
 fn raft_vote_survives_a_restart() {
-    assert_check_finds("raft_vote_survives_a_restart", &["vote-forgotten-at-restart"], |planted| {
+    assert_check_finds("raft_vote_survives_a_restart", &["vote-lost-at-restart"], |planted| {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
         three_ready(&nodes);
@@ -169,7 +169,7 @@ fn raft_vote_survives_a_restart() {
 fn is_granted(candidate: &Impostor, by: &Node) -> bool {
     let vote = Some(Vote { term: FAR_TERM, node: candidate.raft_id(), committed: false });
     let last = Some(LogId { term: FAR_TERM - 1, node: candidate.raft_id(), index: FAR_TERM });
-    let request = VoteRequest { vote, last, is_rehearsal: false, is_hand_over: false };
+    let request = VoteRequest { vote, last, is_pre_vote: false, is_leadership_transfer: false };
     let answer = candidate.call(by, "/coffer.v1.Raft/Vote", &request);
     answer.is_ok_and(|answer| VoteResponse::decode(&answer[..]).is_ok_and(|vote| vote.granted))
 }

@@ -52,40 +52,40 @@ fn retried_request_is_applied_once() {
 
 #[test]
 fn no_version_number_is_used_twice() {
+    assert_check_finds("no_version_number_is_used_twice", &["version-number-reused"], |planted| {
+        let node = planted.node();
+        let _daemon = node.start_cluster();
+        create(&node, "c", b"one");
+        node.coffer_reading(&["config", "rotate", "c", "-"], b"two").assert_ok();
+        node.coffer(&["config", "rollback", "c"]).assert_ok();
+        node.coffer_reading(&["config", "rotate", "c", "-"], b"three").assert_ok();
+        match current(&node, "c")? {
+            3 => Ok(()),
+            other => Err(format!("the third version has the number {other}")),
+        }
+    });
+}
+
+#[test]
+fn duplicate_config_name_is_rejected() {
     assert_check_finds(
-        "no_version_number_is_used_twice",
-        &["version-number-used-again"],
+        "duplicate_config_name_is_rejected",
+        &["duplicate-name-check-skipped"],
         |planted| {
             let node = planted.node();
             let _daemon = node.start_cluster();
             create(&node, "c", b"one");
-            node.coffer_reading(&["config", "rotate", "c", "-"], b"two").assert_ok();
-            node.coffer(&["config", "rollback", "c"]).assert_ok();
-            node.coffer_reading(&["config", "rotate", "c", "-"], b"three").assert_ok();
-            match current(&node, "c")? {
-                3 => Ok(()),
-                other => Err(format!("the third version has the number {other}")),
+            match create(&node, "c", b"two") {
+                false => Ok(()),
+                true => Err("two configs have the same name".to_owned()),
             }
         },
     );
 }
 
 #[test]
-fn duplicate_config_name_is_rejected() {
-    assert_check_finds("duplicate_config_name_is_rejected", &["name-not-looked-at"], |planted| {
-        let node = planted.node();
-        let _daemon = node.start_cluster();
-        create(&node, "c", b"one");
-        match create(&node, "c", b"two") {
-            false => Ok(()),
-            true => Err("two configs have the same name".to_owned()),
-        }
-    });
-}
-
-#[test]
 fn snapshot_preserves_all_objects() {
-    assert_check_finds("snapshot_preserves_all_objects", &["snapshot-without-newest"], |planted| {
+    assert_check_finds("snapshot_preserves_all_objects", &["snapshot-omits-newest"], |planted| {
         let node = planted.node().with_log_segments_of(64 << 10);
         let daemon = node.start_cluster();
         create(&node, "before", b"one");
@@ -119,7 +119,7 @@ fn values_decrypt_after_key_rotation_and_restart() {
 fn damaged_log_prevents_startup() {
     assert_check_finds(
         "damaged_log_prevents_startup",
-        &["damage-taken-for-torn-tail"],
+        &["corruption-treated-as-torn-tail"],
         |planted| {
             let node = planted.node();
             let daemon = node.start_cluster();
@@ -153,7 +153,7 @@ fn damaged_log_prevents_startup() {
 fn values_encrypted_by_an_older_version_still_decrypt() {
     assert_check_finds(
         "values_encrypted_by_an_older_version_still_decrypt",
-        &["sealed-without-its-place"],
+        &["sealed-without-associated-data"],
         |planted| {
             let node = planted.node().with_log_segments_of(64 << 10);
             coffer_tests::golden::copy("format-1", &node.state_dir());

@@ -13,11 +13,11 @@ use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
 
-/// The longest that a write may take, even during restarts.
+/// The time limit for a write, even while managers are restarting.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A manager and its daemon. Writers hold `open` for reading, so that no write goes to a stopped
-/// manager.
+/// A manager and its daemon. Writer threads hold a read lock on `open` during each write, so that
+/// no write is sent to a stopped manager.
 struct ManagerSlot<'a> {
     node: &'a Node,
     daemon: Mutex<Option<Daemon<'a>>>,
@@ -53,7 +53,7 @@ impl ManagerSlot<'_> {
     }
 }
 
-/// The results that one writer saw.
+/// Statistics for one writer thread: its successful writes, longest latency and errors.
 #[derive(Default)]
 struct WriteStats {
     done: u64,
@@ -148,7 +148,8 @@ fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     let first = (leader(&nodes) + 1) % 3;
     places[first].restart_as(newer);
     let (known, next) = (Level::known().0, next_level());
-    let early = format!("this needs feature level {next}, and the cluster is at level {known}");
+    let early =
+        format!("this operation requires feature level {next}, but the cluster is at level {known}");
     let refused = |node: &Node| change_label(node).stderr.contains(&early);
     assert!(refused(nodes[first]));
     let mut programs: [fn(&Node) -> Command; 3] = [older; 3];

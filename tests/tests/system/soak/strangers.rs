@@ -21,17 +21,18 @@ const TURN: Duration = Duration::from_secs(1);
 const TURNS_MIN: u32 = 6;
 const TURNS_MAX: u32 = 24;
 const WRITERS: usize = 6;
-/// The limits on extra memory and on election time under attack.
+/// The maximum extra memory that a manager may use under attack, in KiB. `ELECTION` limits the
+/// election time under attack.
 const MORE_KIB: u64 = 64 << 10;
 const ELECTION: Duration = Duration::from_secs(2);
 /// The interval between checks of the CPU time used.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The totals for one kind of round.
+/// The measurements accumulated over either the baseline rounds or the rounds under attack.
 #[derive(Debug, Default)]
 struct RoundStats {
     rotations: u64,
-    /// One election time per round.
+    /// The duration of the leader election in each round.
     elections: Vec<Duration>,
     /// The peak memory of any one manager.
     memory_kib: u64,
@@ -123,7 +124,7 @@ fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     too_much.into_iter().find_map(|(what, is_lost)| is_lost.then_some(what))
 }
 
-/// Runs one round: rotations for a while, and then an election.
+/// Runs one round, which measures secret rotations for a while and then times a leader election.
 fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
     let (start, before) = (Instant::now(), done.load(Ordering::Relaxed));
     while start.elapsed() < TURN {

@@ -9,9 +9,9 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 /// The number of tasks in a CI run.
 const SHORT_COUNT: usize = 20;
-/// The allowance for allocator growth, on top of 10%.
+/// The memory growth tolerated for allocator overhead, in addition to a 10% margin.
 const SLACK_BYTES: u64 = 2 << 20;
-/// The allowance for short-lived connections.
+/// The number of extra file descriptors tolerated for short-lived connections.
 const SLACK_DESCRIPTORS: u64 = 16;
 
 /// A process's anonymous memory and open descriptors.

@@ -58,7 +58,7 @@ impl Source {
 
     /// Returns the audit record for opening one of the files.
     pub(super) fn open_of(&self, file: &File) -> Option<OpenDetails> {
-        Some(OpenDetails::new((self.task, self.service), version_of(file)?))
+        Some(OpenDetails::new(self.task, self.service, version_of(file)?))
     }
 
     /// Records that the audit log may be missing opens through the volume.

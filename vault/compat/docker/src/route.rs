@@ -162,7 +162,7 @@ async fn route_write(
         ("DELETE", ["nodes", node]) => nodes::remove(backend, node, query).await,
         ("POST", ["services", "create"]) => services::create(backend, body, registry_auth).await,
         ("POST", ["services", service, "update"]) => {
-            Box::pin(services::update(backend, service, query, (body, registry_auth))).await
+            Box::pin(services::update(backend, service, query, body, registry_auth)).await
         }
         ("DELETE", ["services", service]) => services::remove(backend, service).await,
         (method, [kind @ ("secrets" | "configs"), rest @ ..]) => {

@@ -127,7 +127,8 @@ pub(crate) async fn update(
     backend: &Backend,
     reference: &str,
     query: &Query,
-    (body, registry_auth): (&Value, Option<Vec<u8>>),
+    body: &Value,
+    registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
     let expected = query.version("service")?;
     let rolls_back = match query.text("rollback") {

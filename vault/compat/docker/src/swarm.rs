@@ -69,7 +69,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         force_new_cluster: given.flag("ForceNewCluster")?,
         autolock: given.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
         listen_addr: given.text("ListenAddr")?,
-        only_ask: false,
+        dry_run: false,
         volumes: false,
         settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
     };

@@ -1,6 +1,6 @@
-//! The rules for access requests. An approval is a time-limited grant, so the approver needs the
-//! same rights as for that grant. This module adds two checks: the approver must not be the
-//! requester, and the grant must match the request.
+//! The rules for access requests. Approving a request creates a time-limited grant, so the approver
+//! needs the same rights as for creating that grant directly. This module adds two checks: the
+//! approver must not be the requester, and the grant must match the request.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -37,8 +37,8 @@ impl Policy {
         self.requests.insert(request.id, request);
     }
 
-    /// Returns the last hour's requests that a caller may see, ordered by ID. A caller can see its
-    /// own requests, and requests for names whose bindings it is allowed to view.
+    /// Returns the access requests from the last hour that a caller may see, ordered by ID. A
+    /// caller can see its own requests, and requests for any names on which it may view bindings.
     pub fn requests_for<'a>(
         &'a self,
         rights: &'a Rights,
@@ -65,8 +65,8 @@ impl Policy {
         holders.filter(|name| !name.is_built_in() && *name != wanted.subject).take(limit).collect()
     }
 
-    /// Returns the policy that would result from approving a request now. An existing binding that
-    /// lasts longer is left unchanged.
+    /// Returns the policy that would result from approving a request now. If the requester already
+    /// has the same binding with a later expiry, that binding is left unchanged.
     pub fn with_approved(
         &self,
         wanted: &RequestedGrant,
@@ -94,8 +94,9 @@ impl Policy {
         }
     }
 
-    /// Rejects a request change based on who the caller is rather than on the caller's rights, such
-    /// as an approval of the caller's own request. These checks also apply to root.
+    /// Checks that this caller is the right person to open or close a request. For example, callers
+    /// cannot approve their own requests. These checks do not depend on rights, so they also apply
+    /// to root.
     pub(crate) fn require_author(
         &self,
         step: &RequestChange,
@@ -124,8 +125,8 @@ impl Policy {
             _ if decision.by.as_ref() != own => {
                 denied("you cannot decide on behalf of another identity")
             }
-            // The requester could be root on a manager, or a member of a built-in group, and there
-            // would be no way to tell.
+            // Reject approvers without an identity. The requester may also be root on a manager or
+            // a member of a built-in group, so a self-approval could not be detected.
             Verdict::Approved if own.is_none() => denied(&format!(
                 "root and the built-in groups cannot approve requests, because {subject} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
                 wanted.as_grant()
@@ -157,10 +158,10 @@ impl Policy {
         wanted: &RequestedGrant,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let RequestedGrant { subject, role, names, lasts_secs, reason } = wanted;
+        let RequestedGrant { subject, role, names, duration_secs, reason } = wanted;
         let identity = self.identity(subject.as_str());
         let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
-        if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(lasts_secs) {
+        if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(duration_secs) {
             return invalid(format!(
                 "the requested duration must be from 1 s to {REQUESTED_DAYS_MAX} days. For longer access, ask an admin for a grant"
             ));
@@ -179,8 +180,8 @@ impl Policy {
         for id in ended.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
-        // Closed requests count too. Otherwise, requesting and withdrawing in a loop would fill the
-        // audit log.
+        // Closed requests also count toward the limit. Otherwise a caller could fill the audit log
+        // by repeatedly opening and withdrawing requests.
         let own = self.requests().filter(|one| one.requester == requester).count();
         if own >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
             return Err(RefusalKind::Full.because(format!(
@@ -222,9 +223,9 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns whether the identity could make this grant through any of its logins. Adding a login
-    /// to an identity requires all of that identity's rights, so a caller who cannot grant a
-    /// binding cannot create a login to approve it either.
+    /// Returns whether the identity could grant the requested role itself, using any of its logins.
+    /// If it could not, it also cannot approve its own request by adding a login to another
+    /// identity, because adding a login requires all of that identity's rights.
     fn could_grant(&self, identity: &Identity, wanted: &RequestedGrant, now: Timestamp) -> bool {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
         let on_socket = users.map(|user| self.rights_of_user(Some(user.clone()), now));

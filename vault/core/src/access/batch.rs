@@ -18,7 +18,7 @@ use crate::time::Timestamp;
 
 impl Policy {
     /// Returns the index of the Raft entry that last changed rights or logins, or 0 if there is
-    /// none. Sessions and open requests do not count.
+    /// none. Changes to sessions and to open access requests do not advance this index.
     pub fn index(&self) -> u64 {
         self.index
     }
@@ -39,8 +39,9 @@ impl Policy {
         )))
     }
 
-    /// Returns the rights that a batch requires. Each change is evaluated after the earlier ones,
-    /// since a new member, for example, gains whatever rights the group has by then.
+    /// Returns the rights that a batch requires. Each change is evaluated against the policy that
+    /// the earlier changes produce. For example, adding a group member requires the rights that the
+    /// group has at that point in the batch.
     pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
         let (mut policy, mut needs) = (self.clone(), Vec::new());
         for step in &batch.steps {
@@ -101,8 +102,8 @@ impl Policy {
 }
 
 impl PolicyChange {
-    /// Returns whether this change invalidates earlier plans. Accepting an invitation does, because
-    /// it adds a login.
+    /// Returns whether this change invalidates previously computed policy file plans. Accepting an
+    /// invitation is one such change, because it adds a login.
     pub(crate) fn invalidates_plans(&self) -> bool {
         match self {
             Self::Grant(_)

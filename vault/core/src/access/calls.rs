@@ -12,18 +12,19 @@ use super::role::{Kind, Verb};
 pub enum Caller {
     /// The root user on the daemon's host.
     Root,
-    /// The user that runs a rootless daemon. It has root's authority over that daemon, but not over
-    /// any host.
+    /// The user that runs a rootless daemon. This user has full control of the daemon, but has no
+    /// root privileges on any host.
     Owner,
     /// Any other user with access to the socket, or a client with a certificate signed by
     /// `--tls-ca`.
     Operator,
-    /// A client on `--api-addr` that has only proved possession of a key. The cluster state
-    /// determines whether that key has a session.
+    /// A client of the remote API (`--api-addr`) that has so far only proved that it holds a
+    /// private key. The cluster state determines whether that key belongs to a login session.
     Remote,
     /// A Raft member that authenticated with its peer key on the peer link.
     Manager,
-    /// A node of either role that authenticated with a certificate whose key is in its node record.
+    /// A worker or manager that authenticated with a certificate whose key is listed in its node
+    /// record.
     Worker,
     /// A caller with a manager certificate for this cluster whose key is not in any node record.
     /// Anyone with the root CA key can create such a certificate.
@@ -35,19 +36,19 @@ pub enum Caller {
 /// The rule that determines which callers may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallRule {
-    /// Only root. The string gives the reason, for use in the error message.
+    /// Only root may make the call. The string explains why, and appears in the error message.
     Root(&'static str),
-    /// Root, and anyone with write access to the cluster. The string gives the reason, for use in
-    /// the error message.
+    /// Root and callers with write access to the cluster may make the call. The string explains
+    /// why, and appears in the error message.
     Admin(&'static str),
-    /// Any operator, regardless of bindings. These calls affect only the local machine, and are
-    /// made when the daemon cannot read the bindings.
+    /// Any operator may make the call, regardless of role bindings. These calls affect only the
+    /// local machine, and are needed when the daemon cannot read the bindings.
     Socket,
-    /// Anyone who has this right on at least one name.
+    /// Any caller that has this right on at least one name may make the call.
     Right(Verb, Kind),
     /// Any operator or logged-in user.
     Authenticated,
-    /// Any remote client with a key.
+    /// Any remote client that has proved possession of a key, even if it is not logged in yet.
     Login,
     Managers,
     /// Any node in the cluster.
@@ -55,8 +56,8 @@ pub enum CallRule {
     /// Any node with a certificate for this cluster, even if its record has not been replicated to
     /// this manager yet. The handler itself checks that the node's key is known.
     Certified,
-    /// Anyone who can reach the node port. The handler either requires a token or reveals nothing
-    /// secret.
+    /// Anyone who can reach the port that nodes connect to. The call's handler either requires a
+    /// token or returns only public information.
     AnyPeer,
 }
 
@@ -250,15 +251,15 @@ impl CallRule {
 }
 
 impl Caller {
-    /// Returns whether the daemon runs as this user, who therefore already has access to all its
-    /// data.
+    /// Returns whether the caller is root or the user that the daemon runs as. Such a caller
+    /// already has access to all of the daemon's data.
     pub fn owns_daemon(self) -> bool {
         matches!(self, Self::Root | Self::Owner)
     }
 }
 
-/// Returns whether this kind of caller may make the call at all. Users also need the required
-/// rights.
+/// Returns whether this kind of caller may make the call. For users, a separate check also verifies
+/// their rights.
 pub fn may(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
     match call.who() {
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_admits_only_its_kinds_of_caller() {
+    fn each_call_rule_admits_only_the_intended_callers() {
         use Caller::{Certified, Manager, Operator, Owner, Remote, Root, Stranger, Worker};
         for (call, _, _, who) in CALLS {
             let expected: &[Caller] = match who {
@@ -328,7 +329,7 @@ mod tests {
             Call::BackupSchedule,
         ];
         assert_eq!(of(|who| matches!(who, CallRule::Root(_))), roots);
-        // Root can delegate these by granting the admin role over all names.
+        // Root can delegate these calls by granting the admin role over all names.
         let admins = [
             Call::SwarmUpdate,
             Call::SwarmUnlockKey,

@@ -1,5 +1,5 @@
-//! Queries that find out who has a right and who could grant it. They use the same bindings as
-//! access decisions do.
+//! Queries that report who has a right and who could grant it. They evaluate the same bindings that
+//! are used to authorize calls.
 
 use super::identity::Binding;
 use super::names::SubjectName;

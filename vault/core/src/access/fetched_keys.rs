@@ -8,16 +8,17 @@ use coffer_pki::jwt::KeySet;
 
 use super::token::Network;
 
-/// Keys are refetched after their `max-age`, clamped to this range.
+/// The bounds on how long fetched keys are cached. The `max-age` in the issuer's response is
+/// clamped to this range.
 const FRESH_SECS_MIN: u64 = 300;
 const FRESH_SECS_MAX: u64 = 86_400;
-/// How much longer cached keys stay valid while the issuer is unreachable.
+/// How long cached keys remain usable after their `max-age` if the issuer is unreachable.
 const GRACE_SECS: u64 = 86_400;
 /// The minimum interval between fetches. It is needed because anyone can trigger a fetch by sending
 /// a token that names an unknown key.
 const FETCH_INTERVAL_SECS: u64 = 60;
-/// The shorter interval that applies when there are no usable keys, since no one can log in until
-/// there are.
+/// The minimum interval between fetches when no usable keys are cached. It is shorter because no
+/// one can log in through the issuer until a fetch succeeds.
 const FETCH_INTERVAL_SECS_WITHOUT_KEYS: u64 = 5;
 
 /// Networks that keys are never fetched from: loopback, link-local (where clouds serve instance
@@ -45,8 +46,8 @@ pub struct FetchedKeys {
 }
 
 impl FetchedKeys {
-    /// Stores the issuer's response, honoring its `Cache-Control` header. Keys that it no longer
-    /// lists are dropped.
+    /// Replaces the cached keys with those from the issuer's response, honoring its `Cache-Control`
+    /// header. Keys that the issuer no longer lists are dropped.
     pub fn replace(&mut self, keys: KeySet, cache_control: &str, now_secs: u64) {
         let mut parts = cache_control.split(',');
         let said = parts.find_map(|part| part.trim().strip_prefix("max-age=")?.parse().ok());
@@ -60,7 +61,8 @@ impl FetchedKeys {
         self.keys.as_ref().filter(|_| age_secs < self.fresh_secs.saturating_add(GRACE_SECS))
     }
 
-    /// Returns whether the keys are fresh. If so, they are refetched only when verification fails.
+    /// Returns whether the cached keys are still within their `max-age`. Such keys are refetched
+    /// only if a token fails verification.
     pub fn is_fresh(&self, now_secs: u64) -> bool {
         now_secs.abs_diff(self.fetched_at_secs) < self.fresh_secs
     }

@@ -1,6 +1,6 @@
-//! Policy files (see `docs/how-to/access.md`). Each line states a fact, or tests the facts with
-//! `can` or `cannot`. This module is independent of any cluster; `state/policy_file` compares a
-//! file with a cluster's policy.
+//! The parser for policy files (see `docs/how-to/access.md`). Each line either declares a fact,
+//! such as an identity or a grant, or is a `can` or `cannot` test. This module does not use the
+//! cluster state; `state/policy_file` compares a file with a cluster's policy.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,8 +18,9 @@ use crate::id::ObjectId;
 use crate::limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
 use crate::time::Timestamp;
 
-/// A statement about a policy. The order of the variants matters: a fact can refer only to facts of
-/// earlier variants, so sorted facts can be applied in order.
+/// One declaration in a policy file, such as an identity, a group or a grant. The order of the
+/// variants matters: a fact can refer only to facts of earlier variants, so sorted facts can be
+/// applied in order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fact {
     Identity(SubjectName),
@@ -29,7 +30,7 @@ pub(crate) enum Fact {
     Grant(SubjectName, Role, Names),
 }
 
-/// The line on which a fact is declared, and when it expires.
+/// The line number at which a fact is declared, and the fact's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Declaration {
     pub(crate) line: usize,
@@ -60,7 +61,7 @@ struct Claim {
 /// A parsed policy file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyFile {
-    /// If not empty, the file manages only the bindings within these names. Otherwise it manages
+    /// The name patterns whose bindings this file manages. If the list is empty, the file manages
     /// the whole policy.
     pub(crate) scope: Vec<Names>,
     pub(crate) facts: BTreeMap<Fact, Declaration>,
@@ -78,8 +79,8 @@ pub struct LineError {
 }
 
 impl PolicyFile {
-    /// Parses a policy file. Mentioning an identity or group declares it implicitly, except as the
-    /// subject of a grant.
+    /// Parses a policy file. Any line that mentions an identity or group also declares it, except
+    /// for a `grant` line.
     pub fn parse(text: &str) -> Result<Self, LineError> {
         let (mut file, mut bytes) = (Self::default(), 0_usize);
         for (line, text) in (1..).zip(text.split_inclusive('\n')) {
@@ -245,8 +246,8 @@ impl PolicyFile {
         self.scope.is_empty() || self.scope.iter().any(|scope| scope.covers(names.as_str()))
     }
 
-    /// Returns the number of the first line that states a fact. A test file must not contain any
-    /// facts.
+    /// Returns the number of the first line that declares a fact. This is used to reject test files
+    /// that contain anything other than `can` and `cannot` lines.
     pub fn first_fact_line(&self) -> Option<usize> {
         self.facts.values().map(|said| said.line).min()
     }
@@ -296,8 +297,8 @@ impl PolicyFile {
 }
 
 impl Claim {
-    /// Returns a message if the test fails. `can` requires the right on all of the names, and
-    /// `cannot` requires it on none.
+    /// Returns an error message if the test fails. A `can` test passes if the subject has the right
+    /// on every matching name, and a `cannot` test passes if it has the right on none of them.
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, subject, verb, kind, names, .. } = self;
         let rights = policy.rights_of_subject(subject, now);

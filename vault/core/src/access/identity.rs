@@ -13,7 +13,7 @@ use super::token::{Token, TokenDigest};
 use crate::id::{NodeId, ObjectId};
 use crate::time::Timestamp;
 
-/// The expiry time of something that never expires.
+/// The expiry time used for bindings and identities that never expire.
 pub const FOREVER: Timestamp = Timestamp::from_nanos(u64::MAX);
 
 /// A grant of a role to a subject over a set of names, with an expiry time.
@@ -101,9 +101,10 @@ impl Identity {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Login {
     SshKey(Fingerprint),
-    /// A user ID, as reported by the kernel. It identifies a person only on the given manager.
+    /// A local Unix user ID, as reported by the kernel. It is valid only on the given manager.
     User(NodeId, u32),
-    /// A pipeline's JWT, or a person's if the issuer is an OIDC provider.
+    /// A JWT login. It belongs to a person if the issuer is an OIDC provider, and otherwise to a
+    /// program such as a CI pipeline.
     Jwt(JwtLogin),
 }
 
@@ -134,7 +135,7 @@ pub struct Session {
     pub groups: Vec<SubjectName>,
 }
 
-/// The credential that a session was created with. Removing it revokes the session.
+/// The credential that was used to create a session. Removing the credential revokes the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionOrigin {
     SshKey(Fingerprint),
@@ -143,7 +144,7 @@ pub enum SessionOrigin {
 }
 
 impl Session {
-    /// Creates a session with no provider groups.
+    /// Creates a session without any groups from an OIDC provider.
     pub fn new(key: KeyDigest, by: SessionOrigin, until: Timestamp) -> Self {
         Self { key, by, until, groups: Vec::new() }
     }
@@ -176,7 +177,7 @@ impl fmt::Display for Session {
     }
 }
 
-/// A one-time permission to register an SSH key or an OIDC subject.
+/// A single-use invitation that lets a person link an SSH key or an OIDC account to an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invitation {
     pub code: CodeDigest,

@@ -10,7 +10,8 @@ use super::names::IssuerName;
 use super::refusal::{AccessRefusal, RefusalKind};
 use crate::limits::ISSUER_FIELD_BYTES_MAX;
 
-/// Issuers that can be used without adding them first. Each is named after its kind.
+/// The built-in issuers, which can be used without being added first. Each has the same name as its
+/// kind.
 const PRESETS: [(IssuerKind, &str); 2] = [
     (IssuerKind::GitHub, "https://token.actions.githubusercontent.com"),
     (IssuerKind::GitLab, "https://gitlab.com"),
@@ -21,19 +22,21 @@ const PRESETS: [(IssuerKind, &str); 2] = [
 pub struct Issuer {
     pub name: IssuerName,
     pub kind: IssuerKind,
-    /// The exact value of the `iss` claim in its tokens.
+    /// The exact value of the `iss` claim in this issuer's tokens.
     pub url: HttpsUrl,
     /// Statically configured keys. If set, keys are never fetched.
     pub keys: Option<Arc<KeySet>>,
-    /// CA certificates in PEM to verify the issuer with, instead of the system's.
+    /// PEM-encoded CA certificates for verifying the issuer's TLS certificate. If set, they replace
+    /// the system's trust store.
     pub ca: Option<String>,
     /// Whether keys may be fetched from a private address.
     pub is_private: bool,
-    /// Invariant: set if and only if the kind is `Oidc`.
+    /// The OIDC client settings. Invariant: set if and only if `kind` is `Oidc`.
     pub client: Option<OidcClient>,
 }
 
-/// The OIDC client that `coffer login` acts as. It is a public client, with no secret.
+/// The OIDC client settings that `coffer login` uses. The client is public, so it has no client
+/// secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OidcClient {
     pub id: String,
@@ -78,7 +81,7 @@ impl IssuerKind {
         }
     }
 
-    /// Returns the URL of the public service of this kind, if there is one.
+    /// Returns the issuer URL of the hosted service (GitHub or GitLab), or `None` for other kinds.
     pub fn public_url(self) -> Option<&'static str> {
         PRESETS.into_iter().find(|(kind, _)| *kind == self).map(|(_, url)| url)
     }
@@ -90,8 +93,8 @@ impl Issuer {
         Self { name, kind, url, keys: None, ca: None, is_private: false, client: None }
     }
 
-    /// Returns the preset for `github` or `gitlab`. The first login that refers to a preset adds it
-    /// to the policy.
+    /// Returns the built-in issuer named `github` or `gitlab`. A built-in issuer is added to the
+    /// policy when a login first refers to it.
     pub fn preset(name: &IssuerName) -> Option<Self> {
         let kind = IssuerKind::parse(name.as_str()).ok()?;
         Some(Self::new(name.clone(), kind, HttpsUrl::parse(kind.public_url()?).ok()?))

@@ -16,18 +16,19 @@ use super::names::{IssuerName, IssuerNameError};
 use super::refusal::{AccessRefusal, RefusalKind};
 use crate::limits::{CLAIM_BYTES_MAX, LOGIN_CLAIMS_MAX};
 
-/// Claims that permanently identify a repository, project or subject. Every login must have one,
-/// and is indexed by it.
+/// Claims that permanently identify a repository, project or subject. Every login must specify one
+/// of these claims, which is then used to look up the login.
 const ID_CLAIMS: [&str; 3] = ["repository_id", "project_id", "sub"];
 /// Claims that a login cannot specify, because they are always checked or differ in every token.
 const RESERVED_CLAIMS: [&str; 7] = ["iss", "aud", "exp", "iat", "nbf", "jti", "nonce"];
 const ACCOUNT_UID: &str = "/kubernetes.io/serviceaccount/uid";
 
-/// A rule for which JWTs can log in as an identity.
+/// A rule that determines which JWTs can be used to log in as an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JwtLogin {
     issuer: IssuerName,
-    /// Invariant: an ID claim comes first, the rest are sorted by name, and names are unique.
+    /// The required claim values. Invariant: an ID claim comes first, the rest are sorted by name,
+    /// and names are unique.
     claims: Arc<[(String, String)]>,
 }
 
@@ -119,8 +120,8 @@ impl JwtLogin {
             .all(|(name, value)| claims.text(name).is_some_and(|said| said == **value))
     }
 
-    /// Returns a lower bound for each of a token's ID claims, for use in range scans of the sorted
-    /// logins. All logins with that ID claim sort directly after the bound.
+    /// Returns one search key for each ID claim in a token. Each key is the lower bound of a range
+    /// scan: all logins that specify that ID claim sort directly after it.
     pub(super) fn lower_bounds(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
         let least = |name: &str| {
             let claim = (name.to_owned(), claims.text(name)?.into_owned());
@@ -133,7 +134,8 @@ impl JwtLogin {
         self.issuer == other.issuer && self.claims.first() == other.claims.first()
     }
 
-    /// Rejects claims that are more permissive than they look for this kind of issuer.
+    /// Rejects a login whose claims would admit more callers than the user probably intends. The
+    /// rules depend on the kind of issuer.
     pub(super) fn require_safe(&self, kind: IssuerKind) -> Result<(), AccessRefusal> {
         let rules = self.rules(kind).into_iter();
         let broken = rules.filter(|(holds, _)| !holds).map(|(_, why)| why).next();
@@ -208,7 +210,8 @@ impl JwtLogin {
 }
 
 impl IssuerKind {
-    /// Returns the claims that logins typically use, to display when a token matches no login.
+    /// Returns the names of the claims that logins for this kind of issuer typically specify. The
+    /// error for a token that matches no login shows these claims.
     pub(super) fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::GitHub => {

@@ -64,7 +64,7 @@ impl Names {
             None => (Some(other), &*self.0),
         };
         #[cfg(debug_assertions)]
-        if crate::planted::on(crate::planted::Bug::FoldForgotten) {
+        if crate::planted::on(crate::planted::Bug::CaseFoldingSkipped) {
             return compared == Some(own);
         }
         // Compare from the end to find a mismatch sooner, because a caller's names tend to share a
@@ -112,9 +112,9 @@ impl SubjectName {
         if fits { Ok(Self(name.into())) } else { Err(SubjectNameError) }
     }
 
-    /// Generates a name such as `corp.alice.k3x9w2` for a person admitted through a provider's
-    /// group. The user controls the middle part, so the name also includes the issuer and a suffix
-    /// taken from the ID.
+    /// Generates an identity name such as `corp.alice.k3x9w2` for a person who gains access through
+    /// an OIDC provider's group. Users can choose their own username, which is the middle part, so
+    /// the name also includes the issuer and a suffix taken from the identity's ID.
     pub(super) fn of_newcomer(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
         let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
         let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();

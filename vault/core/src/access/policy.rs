@@ -28,13 +28,14 @@ pub enum Credential {
     Token(TokenDigest),
 }
 
-/// All subjects and their bindings. Clones use structural sharing.
+/// The access policy: all identities, groups and their bindings. Clones share their structure, so
+/// cloning is cheap.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     identities: OrdMap<SubjectName, Arc<Identity>>,
     /// The user-created groups. The built-in groups are not stored.
     groups: OrdSet<SubjectName>,
-    /// Bindings by subject. Invariant: no list is empty, and each subject exists.
+    /// The bindings of each subject. Invariant: no list is empty, and each subject exists.
     bindings: OrdMap<SubjectName, Arc<[Binding]>>,
     /// Maps each credential to its owner. Invariant: contains exactly the credentials in
     /// `identities`.
@@ -122,8 +123,8 @@ impl Policy {
         self.programs.insert(identity, session);
     }
 
-    /// Returns the logins that have the same ID claim as the lower bound `least`, each with its
-    /// identity.
+    /// Returns the logins that specify the same ID claim as the search key `least`, each with the
+    /// identity that owns it.
     pub(super) fn logins_with_id_of<'a>(
         &'a self,
         least: &'a JwtLogin,

@@ -1,4 +1,4 @@
-//! Changes to the access policy: the rights that each requires, and its effect.
+//! Changes to the access policy: which rights each change requires, and how it is applied.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -54,7 +54,7 @@ pub enum PolicyChange {
     Logout(KeyDigest),
     /// Adds an issuer, or replaces the one with the same name.
     SetIssuer(Arc<Issuer>),
-    /// Removes an issuer. If it is in use, `force` is required.
+    /// Removes an issuer. Removing one that is still in use requires `force`.
     RemoveIssuer {
         name: IssuerName,
         force: bool,
@@ -72,12 +72,13 @@ pub enum PolicyChange {
 /// A list of changes that are applied atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The policy index that the changes were planned against.
+    /// The value of `Policy::index` when the changes were planned.
     pub index: u64,
     pub steps: Vec<PolicyChange>,
 }
 
-/// A change to an identity. An identity is created by its first invitation, login or token.
+/// A change to an identity. If the identity does not exist, adding an invitation, login or token
+/// creates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityChange {
     pub name: SubjectName,
@@ -131,7 +132,8 @@ impl Policy {
             PolicyChange::Grant(binding) => {
                 let room = everybody.to("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
-                // Granting a role to a provider's group also lets its members log in.
+                // Granting a role to an OIDC provider's group also lets its members log in, so it
+                // requires an admin over `*`.
                 let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant a role to an OIDC provider's group: that lets all its members log in, so only an admin over '*' can do it"));
                 [RequiredRight::to_grant(binding)]
                     .into_iter()
@@ -166,8 +168,8 @@ impl Policy {
                 [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
             }
             PolicyChange::Remove(_) => vec![everybody],
-            // Require a permanent admin, because anyone who controls an issuer's keys can log in as
-            // any of its current or future users.
+            // Require an admin role that never expires, because anyone who controls an issuer's
+            // keys can log in as any of its current or future users.
             PolicyChange::SetIssuer(_) => {
                 vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)]
             }
@@ -184,8 +186,8 @@ impl Policy {
         }
     }
 
-    /// Returns whether a limit on the number of bindings is almost reached. The last 10% is
-    /// reserved, so that a team lead cannot prevent root from granting roles.
+    /// Returns whether the number of bindings is within 10% of a limit. The last 10% is reserved
+    /// for root and admins over `*`, so that a team's admin cannot use up all bindings.
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
         let is_other = |one: &&Binding| now < one.until && !one.is(binding);
@@ -408,8 +410,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns the identity that an SSH key logs in as: the one invited with `code`, or else the
-    /// key's owner.
+    /// Returns the identity that an SSH key logs in as. This is the invited identity if an
+    /// invitation `code` is given, and otherwise the identity that owns the key.
     pub fn identity_for_ssh_key(
         &self,
         by: Fingerprint,
@@ -510,8 +512,8 @@ impl Policy {
     }
 }
 
-/// Returns whether to keep a session. An expired one is kept for as long as its login request could
-/// be replayed.
+/// Returns whether a session must stay in the policy. An expired session is kept for as long as its
+/// login request could be replayed, so that the replay is rejected.
 fn is_kept(session: &Session, now: Timestamp) -> bool {
     now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }

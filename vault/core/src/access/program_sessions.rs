@@ -11,8 +11,8 @@ use super::identity::Session;
 use super::names::SubjectName;
 use crate::time::Timestamp;
 
-/// How many expired sessions each login removes. It is more than one so that cleanup outpaces new
-/// sessions.
+/// The maximum number of expired sessions that are removed on each login. It is greater than one so
+/// that sessions are cleaned up faster than they are created.
 const DROPPED_WITH_EACH_LOGIN: usize = 4;
 
 type Expiries = OrdSet<(Timestamp, KeyDigest)>;
@@ -28,7 +28,7 @@ pub(super) struct ProgramSessions {
 }
 
 impl ProgramSessions {
-    /// Returns a session and its owner, even if it has expired.
+    /// Returns the session for a key and the name of its identity, even if the session has expired.
     pub(super) fn find(&self, key: &KeyDigest) -> Option<&(SubjectName, Session)> {
         self.by_key.get(key).map(Arc::as_ref)
     }
@@ -96,7 +96,7 @@ mod tests {
     use crate::access::{SessionOrigin, TokenDigest};
 
     #[test]
-    fn full_table_evicts_the_busiest_identitys_oldest_session() {
+    fn full_table_evicts_oldest_session_of_busiest_identity() {
         let [quiet, busy] = ["quiet", "busy"].map(|name| SubjectName::parse(name).unwrap());
         let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
         let mut log_in = |name: &SubjectName, n: u8, now| {

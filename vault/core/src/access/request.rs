@@ -1,4 +1,5 @@
-//! Access requests, as stored in the Raft log and the state. Their rules are in `approval`.
+//! The access request types that are stored in the Raft log and the state. The `approval` module
+//! defines who may open and close requests.
 
 use super::identity::Binding;
 use super::names::{Names, SubjectName};
@@ -16,11 +17,11 @@ pub struct RequestedGrant {
     pub role: Role,
     pub names: Names,
     /// The grant's duration, starting when it is approved.
-    pub lasts_secs: u64,
+    pub duration_secs: u64,
     pub reason: Note,
 }
 
-/// A stored access request. It is kept for an hour, even if it is decided sooner.
+/// A stored access request. It is kept for an hour, even if it is closed sooner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessRequest {
     pub id: ObjectId,
@@ -36,7 +37,7 @@ pub struct AccessRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
-    /// `None` for a caller without an identity, such as root.
+    /// The identity that closed the request, or `None` if the caller had no identity, such as root.
     pub by: Option<SubjectName>,
 }
 
@@ -58,14 +59,14 @@ pub enum RequestChange {
 impl RequestedGrant {
     /// Returns the binding that approving the request now would create.
     pub fn binding(&self, now: Timestamp) -> Binding {
-        let until = now.plus(self.lasts_secs.saturating_mul(SECOND_NS));
+        let until = now.plus(self.duration_secs.saturating_mul(SECOND_NS));
         Binding { subject: self.subject.clone(), role: self.role, names: self.names.clone(), until }
     }
 
     /// Formats the request as the arguments of `coffer access grant`.
     pub(super) fn as_grant(&self) -> String {
-        let Self { subject, role, names, lasts_secs, .. } = self;
-        format!("{subject} {role} '{names}' --for {}", lifetime(*lasts_secs))
+        let Self { subject, role, names, duration_secs, .. } = self;
+        format!("{subject} {role} '{names}' --for {}", lifetime(*duration_secs))
     }
 }
 

@@ -25,13 +25,13 @@ pub struct RequiredRight {
     pub kind: Kind,
     /// A name or a name pattern. For a pattern, the right is required on every matching name.
     pub name: Arc<str>,
-    /// The right must last until this time, because callers cannot grant access for longer than
-    /// they hold it.
+    /// The time until which the caller must hold the right. Callers cannot grant access that
+    /// outlasts their own.
     pub until: Timestamp,
-    /// Set if the caller referred to the object by ID, and so might not know its name.
+    /// The object's ID, if the caller referred to the object by ID and so might not know its name.
     pub id: Option<ObjectId>,
-    /// A description of the action for the error message, used where naming the right would be
-    /// confusing or reveal a hidden object.
+    /// A description of the action for the error message. It is used when naming the missing right
+    /// would be confusing or would reveal an object that the caller may not see.
     pub why: Option<&'static str>,
 }
 
@@ -60,8 +60,8 @@ impl RequiredRight {
         Self { why: Some(why), ..self }
     }
 
-    /// Returns the right required to grant a binding. Only admins have it, and an admin already has
-    /// every other role's rights over the same names.
+    /// Returns the right required to grant a binding. Only admins have this right. No further check
+    /// is needed, because the admin role includes the rights of every other role.
     pub fn to_grant(binding: &Binding) -> Self {
         #[cfg(debug_assertions)]
         if planted::on(Bug::GrantOutlivesGranter) {
@@ -115,8 +115,8 @@ pub struct Rights {
 }
 
 impl Policy {
-    /// Returns the rights of a user on a manager's socket. A suspended identity also loses the
-    /// socket group's rights.
+    /// Returns the rights of a local user who is connected to a manager's socket. If the user's
+    /// identity is suspended, the user does not get the socket group's rights either.
     pub fn rights_of_user(&self, user: Option<Login>, now: Timestamp) -> Rights {
         let identity = user.and_then(|user| self.owner(&Credential::Login(user)));
         self.with_bindings(Rights {
@@ -138,8 +138,8 @@ impl Policy {
         self.with_bindings(Rights { identity, session, ..Rights::at(now) })
     }
 
-    /// Returns the rights that an identity has regardless of login method, or that a group gives
-    /// its members.
+    /// Returns a subject's rights. For an identity, these are the rights that it has with any login
+    /// method. For a group, they are the rights that it gives its members.
     pub fn rights_of_subject(&self, name: &SubjectName, now: Timestamp) -> Rights {
         let Some(identity) = self.identity(name.as_str()) else {
             return Rights {
@@ -160,8 +160,8 @@ impl Policy {
 }
 
 impl Rights {
-    /// Returns root's rights, which allow everything without a binding. The default value allows
-    /// nothing.
+    /// Returns root's rights, which allow everything without a binding. In contrast,
+    /// `Rights::default()` allows nothing.
     pub fn root() -> Self {
         Self { is_root: true, ..Self::default() }
     }
@@ -197,7 +197,8 @@ impl Rights {
         self.bindings.iter().flat_map(|some| some.iter()).filter(|one| self.now < one.until)
     }
 
-    /// Returns a binding that satisfies a requirement. Root does not need one.
+    /// Returns a binding that gives the caller the required right. Root's rights do not come from a
+    /// binding.
     pub fn binding_for(&self, need: &RequiredRight) -> Option<&Binding> {
         let own_end = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut lasting = self.bindings().filter(|one| one.until.min(own_end) >= need.until);
@@ -215,7 +216,8 @@ impl Rights {
         self.bindings().find(|one| one.allows(verb, kind, one.names.as_str()))
     }
 
-    /// Returns the name patterns of this kind that the caller may see, sorted and without overlaps.
+    /// Returns the name patterns that match the objects of this kind that the caller may see. The
+    /// patterns are sorted and do not overlap.
     pub fn visible(&self, kind: Kind) -> Vec<Names> {
         if self.is_root {
             return vec![Names::all()];

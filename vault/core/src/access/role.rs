@@ -49,8 +49,8 @@ macro_rules! words {
 }
 
 words!(
-    /// An action on an object. `see` covers its name and state, `read` covers its value or a
-    /// service's command and logs, and `use` means granting it to a service.
+    /// An action on an object. `see` shows the object's name and state. `read` shows its value or,
+    /// for a service, its command and logs. `use` allows granting the object to a service.
     Verb, "verb": See "see", Read "read", Use "use", Write "write", Remove "remove"
 );
 
@@ -130,16 +130,16 @@ mod tests {
         pairs.flat_map(|(verb, kind)| Role::with(*verb, *kind).map(|role| (role, *verb, *kind)))
     }
 
-    /// `RequiredRight::to_grant` relies on this.
+    /// `RequiredRight::to_grant` relies on the admin role including every other role's rights.
     #[test]
     fn admin_has_all_rights_and_only_admin_grants() {
         assert!(all_rights().all(|(_, verb, kind)| Role::Admin.has(verb, kind)));
         assert!(Role::with(Verb::Write, Kind::Access).eq([Role::Admin]));
     }
 
-    /// Because writers can also read, a client never writes back a redacted spec, and guessing a
-    /// value reveals nothing new. Because every right includes `see`, errors never reveal a hidden
-    /// object.
+    /// Every role that can write an object can also read it, so a client never writes back a
+    /// redacted spec, and a writer learns nothing new by guessing a value. Every role with any
+    /// right on an object can also see it, so errors never reveal a hidden object.
     #[test]
     fn writers_can_read_and_every_right_includes_see() {
         for (role, verb, kind) in all_rights().filter(|(.., kind)| *kind != Kind::Audit) {

@@ -12,9 +12,10 @@ use crate::time::Timestamp;
 pub struct Token {
     pub digest: TokenDigest,
     pub until: Timestamp,
-    /// The networks allowed for the login and its sessions. An empty list allows any address.
+    /// The networks from which the token and its sessions may be used. An empty list allows any
+    /// address.
     pub from: Vec<Network>,
-    /// The time of the first login on the most recent day that the token was used.
+    /// When the token was last used to log in. This is updated at most once a day.
     pub used_at: Option<Timestamp>,
 }
 

@@ -1,5 +1,6 @@
 //! Manages the policy's issuers and tokens, and maps JWTs and tokens to identities. A manager
-//! verifies each JWT beforehand, but the identity is resolved again when the login is applied.
+//! verifies each JWT before it proposes the login, and the identity is looked up again when the log
+//! entry is applied.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,11 +34,13 @@ pub struct JwtEntry {
     pub session: KeyDigest,
     /// The login that the JWT matches.
     pub login: JwtLogin,
-    /// For a person, the groups in the JWT that have bindings.
+    /// The groups listed in the JWT that have role bindings. Only used for OIDC logins.
     pub groups: Vec<SubjectName>,
-    /// For a person, the invitation that links the subject to an identity.
+    /// The digest of the invitation code that links the OIDC account to an identity. Only used for
+    /// OIDC logins.
     pub code: Option<CodeDigest>,
-    /// For a person admitted through a group, the identity to create if none exists.
+    /// The name and ID of the identity to create for an OIDC user who has none yet but belongs to a
+    /// group with a role.
     pub newcomer: Option<(SubjectName, ObjectId)>,
 }
 
@@ -71,8 +74,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Removes an issuer. With `force`, also removes its logins, their sessions, and its groups'
-    /// bindings.
+    /// Removes an issuer. With `force`, also removes the logins that use the issuer, the sessions
+    /// created with them, and the bindings of the issuer's groups.
     pub(super) fn remove_issuer(
         &mut self,
         name: &IssuerName,
@@ -102,8 +105,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns the subjects that an issuer can act as: identities with a login from it, and its
-    /// groups that have bindings.
+    /// Returns the subjects that depend on an issuer: identities that log in through it, and those
+    /// of its groups that have bindings.
     pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
         let has_login =
             |one: &&Arc<Identity>| one.logins.iter().any(|it| it.issuer() == Some(name));
@@ -112,7 +115,8 @@ impl Policy {
         identities.chain(groups).cloned().collect()
     }
 
-    /// Rejects a login that is unsafe for its kind of issuer. Adds a preset issuer on first use.
+    /// Rejects a login that is unsafe for its kind of issuer. If the login is the first to refer to
+    /// a built-in issuer, adds that issuer to the policy.
     pub(super) fn admit_login(&mut self, login: &JwtLogin) -> Result<(), AccessRefusal> {
         let name = login.issuer();
         if let Some(preset) = Issuer::preset(name).filter(|_| self.issuer(name).is_none()) {
@@ -121,8 +125,8 @@ impl Policy {
         login.require_safe(self.issuer(name).ok_or_else(|| no_issuer(name))?.kind)
     }
 
-    /// Rejects an identity with both a token and a personal login, because the token would outlive
-    /// the person's key or account.
+    /// Rejects an identity that has both an access token and a person's login, because the token
+    /// would keep working after the person's key or account was revoked.
     pub(super) fn require_no_person_with_token(&self, one: &Identity) -> Result<(), AccessRefusal> {
         let is_personal = |login: &Login| login.issuer().is_none_or(|it| self.is_for_people(it));
         if one.tokens.is_empty() || one.invitation.is_none() && !one.logins.iter().any(is_personal)
@@ -140,8 +144,8 @@ impl Policy {
         self.issuer(issuer).is_some_and(|issuer| issuer.client.is_some())
     }
 
-    /// Matches a JWT from this issuer to a login. Errors repeat the token's own claims, but reveal
-    /// nothing about the policy.
+    /// Finds the login that a JWT from this issuer matches. Error messages may quote the token's
+    /// own claims, but reveal nothing about the policy.
     pub fn entry_for(
         &self,
         issuer: &Issuer,
@@ -207,8 +211,8 @@ impl Policy {
         }
     }
 
-    /// Returns the identity that a JWT logs in as. It tries the invitation code first, then the
-    /// matching login, and finally creates a new identity.
+    /// Returns the identity that a JWT logs in as. This is the invited identity if there is an
+    /// invitation code, otherwise the owner of the matching login, and otherwise a new identity.
     pub fn identity_for_jwt(
         &self,
         entry: &JwtEntry,
@@ -305,8 +309,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Opens a program's session. Its lifetime is independent of the JWT's, because jobs outlast
-    /// their tokens.
+    /// Opens a session for a program. The session does not expire with the JWT, because CI jobs
+    /// often run for longer than their JWTs are valid.
     fn open_program_session(
         &mut self,
         identity: &Identity,

@@ -26,7 +26,7 @@ impl From<ObjectKind> for Kind {
 }
 
 impl Rights {
-    /// Resolves a reference among the secrets or configs that the caller may see.
+    /// Finds a secret or config by name or ID, considering only those that the caller may see.
     pub fn find_value<'a>(
         &self,
         state: &'a State,
@@ -36,7 +36,7 @@ impl Rights {
         self.find(class, state.of_class(class), reference)
     }
 
-    /// Resolves a reference among the services that the caller may see.
+    /// Finds a service by name or ID, considering only those that the caller may see.
     pub fn find_service<'a>(
         &self,
         state: &'a State,
@@ -63,8 +63,8 @@ impl Rights {
         })
     }
 
-    /// Lists the visible objects whose names sort after `after`, in order. It seeks to each visible
-    /// range and never scans hidden objects.
+    /// Lists the objects that the caller may see and whose names sort after `after`, in name order.
+    /// Only the visible name ranges are scanned, so hidden objects are never visited.
     pub fn list<'a, T: Named>(
         &self,
         kind: impl Into<Kind>,

@@ -1,5 +1,5 @@
-//! The caller details that are audited in addition to the user and process: the identity, the
-//! login, and the binding that allowed the call.
+//! The caller details that an audit record includes in addition to the user and process: the
+//! identity, the login, and the binding that allowed the call.
 
 mod note;
 

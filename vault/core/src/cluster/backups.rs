@@ -124,7 +124,7 @@ pub struct FailedBackup {
     pub at: Timestamp,
     pub reason: String,
     /// The number of failures since the last successful backup.
-    pub in_a_row: u32,
+    pub consecutive: u32,
 }
 
 /// The replicated state of scheduled backups.
@@ -133,8 +133,8 @@ pub struct Backups {
     pub schedule: Option<Schedule>,
     /// When the schedule was set.
     pub set_at: Timestamp,
-    pub asked: Option<PendingBackup>,
-    pub made: Option<CompletedBackup>,
+    pub pending: Option<PendingBackup>,
+    pub completed: Option<CompletedBackup>,
     /// The last failure, unless a backup has succeeded since.
     pub failed: Option<FailedBackup>,
 }
@@ -144,7 +144,7 @@ pub struct Backups {
 pub enum BackupChange {
     /// Sets the schedule. `None` disables backups.
     Set(Option<Schedule>),
-    /// The leader requests a backup from this manager.
+    /// Records that the leader has asked this manager to take a backup.
     Request(NodeId),
     /// The result of a requested backup: its log index and size, or an error message.
     Report(PendingBackup, Result<(u64, u64), String>),
@@ -156,20 +156,20 @@ impl Backups {
     pub(crate) fn step(&mut self, at: Timestamp, step: BackupChange) -> bool {
         match step {
             BackupChange::Set(schedule) => {
-                *self = Self { schedule, set_at: at, made: self.made, ..Self::default() };
+                *self = Self { schedule, set_at: at, completed: self.completed, ..Self::default() };
             }
             BackupChange::Request(node) => {
                 if self.schedule.is_none() {
                     return false;
                 }
-                self.asked = Some(PendingBackup { node, at });
+                self.pending = Some(PendingBackup { node, at });
             }
-            BackupChange::Report(asked, _) if self.asked != Some(asked) => return false,
+            BackupChange::Report(pending, _) if self.pending != Some(pending) => return false,
             BackupChange::Report(PendingBackup { node, .. }, Ok((index, bytes))) => {
-                (self.asked, self.failed) = (None, None);
-                self.made = Some(CompletedBackup { node, at, index, bytes });
+                (self.pending, self.failed) = (None, None);
+                self.completed = Some(CompletedBackup { node, at, index, bytes });
             }
-            BackupChange::Report(asked, Err(reason)) => self.fail(asked.node, at, reason),
+            BackupChange::Report(pending, Err(reason)) => self.fail(pending.node, at, reason),
         }
         true
     }
@@ -178,9 +178,10 @@ impl Backups {
         while reason.len() > BACKUP_FAILURE_BYTES_MAX {
             reason.pop();
         }
-        let before = self.failed.as_ref().map_or(0, |failed| failed.in_a_row);
-        self.asked = None;
-        self.failed = Some(FailedBackup { node, at, reason, in_a_row: before.saturating_add(1) });
+        let before = self.failed.as_ref().map_or(0, |failed| failed.consecutive);
+        self.pending = None;
+        self.failed =
+            Some(FailedBackup { node, at, reason, consecutive: before.saturating_add(1) });
     }
 
     /// Returns when the next backup is due, or `None` if there is no schedule.
@@ -188,18 +189,19 @@ impl Backups {
         let every_ns = self.schedule.as_ref()?.every_secs.saturating_mul(NS);
         if let Some(failed) = &self.failed {
             // Back off exponentially, up to the normal backup interval.
-            let doubled = 1_u64.checked_shl(failed.in_a_row.saturating_sub(1)).unwrap_or(u64::MAX);
+            let doubled =
+                1_u64.checked_shl(failed.consecutive.saturating_sub(1)).unwrap_or(u64::MAX);
             let wait_ns = BACKUP_RETRY_SECS.saturating_mul(NS).saturating_mul(doubled);
             return Some(failed.at.plus(wait_ns.min(every_ns)));
         }
-        Some(self.made.map_or(self.set_at, |made| made.at.plus(every_ns)))
+        Some(self.completed.map_or(self.set_at, |completed| completed.at.plus(every_ns)))
     }
 
     /// Returns how many seconds overdue the next backup is, or `None` if it is not considered late
     /// yet.
     pub fn late_secs(&self, now: Timestamp) -> Option<u64> {
         let every_secs = self.schedule.as_ref()?.every_secs;
-        let since = self.made.map_or(self.set_at, |made| made.at.max(self.set_at));
+        let since = self.completed.map_or(self.set_at, |completed| completed.at.max(self.set_at));
         let due = since.plus(every_secs.saturating_mul(NS));
         let late = now.secs().saturating_sub(due.secs());
         (late > BACKUP_LATE_SECS.max(every_secs)).then_some(late)
@@ -211,13 +213,13 @@ impl Backups {
         if self.due_at()? > now {
             return None;
         }
-        if let Some(asked) = self.asked
-            && now < asked.at.plus(BACKUP_TIMEOUT_SECS.saturating_mul(NS))
-            && ready.iter().any(|one| one.node == asked.node)
+        if let Some(pending) = self.pending
+            && now < pending.at.plus(BACKUP_TIMEOUT_SECS.saturating_mul(NS))
+            && ready.iter().any(|one| one.node == pending.node)
         {
             return None;
         }
-        let gave_none = self.asked.map(|asked| asked.node);
+        let gave_none = self.pending.map(|pending| pending.node);
         let last = || self.failed.as_ref().map(|failed| failed.node);
         let failed = gave_none.or_else(last);
         let rank = |one: &&Candidate| (Some(one.node) == failed, one.is_leader, one.node);
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn first_backup_is_immediate_then_follows_the_interval() {
+    fn backups_start_immediately_and_repeat_at_the_interval() {
         let mut backups = Backups::default();
         assert_eq!((backups.due_at(), backups.next(at(9), &ready())), (None, None));
         assert!(!backups.step(at(9), BackupChange::Request(node(2))), "there is no schedule");
@@ -318,29 +320,29 @@ mod tests {
         let maker = backups.next(at(10), &ready()).unwrap();
         assert_eq!(maker, node(2), "a follower is preferred");
         backups.step(at(11), BackupChange::Request(maker));
-        let asked = PendingBackup { node: maker, at: at(11) };
-        assert_eq!((backups.asked, backups.next(at(12), &ready())), (Some(asked), None));
+        let pending = PendingBackup { node: maker, at: at(11) };
+        assert_eq!((backups.pending, backups.next(at(12), &ready())), (Some(pending), None));
         let other = PendingBackup { node: maker, at: at(5) };
         assert!(
             !backups.step(at(12), BackupChange::Report(other, Ok((1, 1)))),
             "a stale report is ignored"
         );
-        assert!(backups.step(at(13), BackupChange::Report(asked, Ok((40, 900)))));
-        let made = CompletedBackup { node: maker, at: at(13), index: 40, bytes: 900 };
-        assert_eq!((backups.made, backups.asked), (Some(made), None));
-        assert!(!backups.step(at(14), BackupChange::Report(asked, Ok((40, 900)))), "duplicate");
+        assert!(backups.step(at(13), BackupChange::Report(pending, Ok((40, 900)))));
+        let completed = CompletedBackup { node: maker, at: at(13), index: 40, bytes: 900 };
+        assert_eq!((backups.completed, backups.pending), (Some(completed), None));
+        assert!(!backups.step(at(14), BackupChange::Report(pending, Ok((40, 900)))), "duplicate");
         assert_eq!(backups.next(at(112), &ready()), None);
         assert_eq!(backups.next(at(113), &ready()), Some(node(2)));
         backups.step(at(114), BackupChange::Set(None));
         assert_eq!(
-            (backups.made, backups.due_at()),
-            (Some(made), None),
+            (backups.completed, backups.due_at()),
+            (Some(completed), None),
             "the last backup is still recorded"
         );
     }
 
     #[test]
-    fn failed_or_lost_backup_moves_to_another_manager() {
+    fn failed_or_lost_backup_is_retried_on_another_manager() {
         let mut backups = Backups::default();
         backups.step(at(0), BackupChange::Set(Some(schedule(3_600))));
         backups.step(at(0), BackupChange::Request(node(2)));
@@ -356,18 +358,18 @@ mod tests {
         let mut waits = Vec::new();
         let mut now = 0;
         for _ in 0..9 {
-            let asked = backups.asked.unwrap();
-            backups.step(at(now), BackupChange::Report(asked, Err("no room".into())));
+            let pending = backups.pending.unwrap();
+            backups.step(at(now), BackupChange::Report(pending, Err("no room".into())));
             let due = backups.due_at().unwrap().secs();
             waits.push(due - now);
             assert_eq!(backups.next(at(due - 1), &ready()), None);
             now = due;
             let next = backups.next(at(now), &ready()).unwrap();
-            assert_ne!(next, asked.node);
+            assert_ne!(next, pending.node);
             backups.step(at(now), BackupChange::Request(next));
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600]);
-        assert_eq!(backups.failed.as_ref().unwrap().in_a_row, 9);
+        assert_eq!(backups.failed.as_ref().unwrap().consecutive, 9);
     }
 
     #[test]
@@ -377,13 +379,13 @@ mod tests {
         assert_eq!(backups.late_secs(at(2_000)), None);
         assert_eq!(backups.late_secs(at(2_100)), Some(1_100));
         backups.step(at(2_100), BackupChange::Request(node(1)));
-        let asked = backups.asked.unwrap();
-        backups.step(at(2_101), BackupChange::Report(asked, Ok((1, 1))));
+        let pending = backups.pending.unwrap();
+        backups.step(at(2_101), BackupChange::Report(pending, Ok((1, 1))));
         assert_eq!(backups.late_secs(at(2_102)), None);
         let long = "\u{e9}".repeat(BACKUP_FAILURE_BYTES_MAX);
         backups.step(at(3_200), BackupChange::Request(node(1)));
-        let asked = backups.asked.unwrap();
-        backups.step(at(3_200), BackupChange::Report(asked, Err(long)));
+        let pending = backups.pending.unwrap();
+        backups.step(at(3_200), BackupChange::Report(pending, Err(long)));
         assert_eq!(backups.failed.unwrap().reason.len(), BACKUP_FAILURE_BYTES_MAX);
     }
 

@@ -73,8 +73,8 @@ impl<'a> CertificateLog<'a> {
     }
 }
 
-/// Returns the contiguous run of records that ends with the newest. Earlier ones may predate this
-/// manager, or may have been dropped from its audit log.
+/// Returns the newest records, back to the most recent gap. Earlier records may be missing because
+/// they predate this manager or were dropped from its audit log.
 fn unbroken(known: &Records, count: u64) -> impl Iterator<Item = &Record> {
     let expected = (1..=count).rev();
     let run =

@@ -36,7 +36,7 @@ pub struct Token {
     pub role: Role,
     pub digest: TokenDigest,
     pub created_at: Timestamp,
-    pub ends_at: Option<Timestamp>,
+    pub expires_at: Option<Timestamp>,
     pub uses_max: Option<u32>,
     pub uses: u32,
     /// When the token was last used.
@@ -49,7 +49,7 @@ pub struct Token {
 /// Whether a join token can still be used, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinTokenStatus {
-    Good,
+    Valid,
     Expired,
     UsedUp,
     Revoked,
@@ -58,13 +58,13 @@ pub enum JoinTokenStatus {
 impl JoinTokenStatus {
     /// Every status, with its on-disk number.
     pub const NUMBERS: [(Self, u32); 4] =
-        [(Self::Good, 0), (Self::Expired, 1), (Self::UsedUp, 2), (Self::Revoked, 3)];
+        [(Self::Valid, 0), (Self::Expired, 1), (Self::UsedUp, 2), (Self::Revoked, 3)];
 }
 
 impl fmt::Display for JoinTokenStatus {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         to.write_str(match self {
-            Self::Good => "good",
+            Self::Valid => "good",
             Self::Expired => "expired",
             Self::UsedUp => "used up",
             Self::Revoked => "revoked",
@@ -79,18 +79,18 @@ impl Token {
             JoinTokenStatus::Revoked
         } else if self.uses_max.is_some_and(|max| self.uses >= max) {
             JoinTokenStatus::UsedUp
-        } else if self.ends_at.is_some_and(|end| end <= now) {
+        } else if self.expires_at.is_some_and(|end| end <= now) {
             JoinTokenStatus::Expired
         } else {
-            JoinTokenStatus::Good
+            JoinTokenStatus::Valid
         }
     }
 
     /// Returns when the token became invalid, or `None` if it is still valid.
     pub(crate) fn ended_at(&self, now: Timestamp) -> Option<Timestamp> {
         match self.status(now) {
-            JoinTokenStatus::Good => None,
-            JoinTokenStatus::Expired => self.ends_at,
+            JoinTokenStatus::Valid => None,
+            JoinTokenStatus::Expired => self.expires_at,
             JoinTokenStatus::UsedUp => self.used_at,
             JoinTokenStatus::Revoked => self.revoked_at,
         }
@@ -109,20 +109,20 @@ mod tests {
             role: Role::Worker,
             digest: TokenDigest([1; 32]),
             created_at: at(10),
-            ends_at: Some(at(100)),
+            expires_at: Some(at(100)),
             uses_max: Some(2),
             uses: 1,
             used_at: Some(at(50)),
             revoked_at: None,
             returning: None,
         };
-        let endless = Token { ends_at: None, uses_max: None, uses: u32::MAX, ..good };
+        let endless = Token { expires_at: None, uses_max: None, uses: u32::MAX, ..good };
         let used = Token { uses: 2, ..good };
         let revoked = Token { revoked_at: Some(at(70)), ..used };
         for (token, now, status, ended) in [
-            (&good, 99, JoinTokenStatus::Good, None),
+            (&good, 99, JoinTokenStatus::Valid, None),
             (&good, 100, JoinTokenStatus::Expired, Some(100)),
-            (&endless, u64::MAX, JoinTokenStatus::Good, None),
+            (&endless, u64::MAX, JoinTokenStatus::Valid, None),
             (&used, 60, JoinTokenStatus::UsedUp, Some(50)),
             (&revoked, 60, JoinTokenStatus::Revoked, Some(70)),
         ] {

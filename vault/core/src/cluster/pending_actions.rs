@@ -38,8 +38,8 @@ impl PendingActions {
         self.key_after_lock = self.key_after_lock.filter(is_open);
     }
 
-    /// Records that the manager join token was rotated. This counts only if the former manager does
-    /// not have the data key that seals it.
+    /// Records that the manager join token was rotated. This completes the pending action only if
+    /// the new token is sealed with a data key that the former manager never had.
     pub(crate) fn token_changed(&mut self) {
         if self.key_after_loss.is_none() {
             self.manager_token = None;
@@ -51,8 +51,8 @@ impl PendingActions {
         self.manager_token.is_some() && self.key_after_loss.is_none()
     }
 
-    /// Returns the actions that a data key generated now would complete. `is_locked` is whether the
-    /// managers' disks are locked.
+    /// Returns the pending actions that would be completed by generating a new data key now.
+    /// `is_locked` indicates whether the managers' disks are locked.
     pub fn due_keys(&self, is_locked: bool) -> Vec<u64> {
         let locked = self.key_after_lock.filter(|_| is_locked);
         let mut due: Vec<_> = self.key_after_loss.into_iter().chain(locked).collect();

@@ -17,19 +17,23 @@ pub struct ReenrollmentExpired {
 }
 
 /// Checks whether a node may get a new certificate by proving that it holds its previous key.
-/// `woke_secs` is when the cluster last came back online, since no node could renew while it was
-/// down.
-pub fn may_reenroll(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), ReenrollmentExpired> {
-    let end_secs = node.certificate_end_secs;
+/// `resumed_at_secs` is when the cluster last came back online, since no node could renew while it
+/// was down.
+pub fn may_reenroll(
+    node: &Node,
+    resumed_at_secs: u64,
+    now_secs: u64,
+) -> Result<(), ReenrollmentExpired> {
+    let expiry_secs = node.certificate_expiry_secs;
     let is_within = |from_secs: u64| now_secs <= from_secs.saturating_add(REENROLL_GRACE_SECS);
     let may = match node.role {
-        _ if now_secs <= end_secs.max(node.trust.returns_until_secs) => true,
-        Role::Worker => is_within(end_secs.max(woke_secs)),
+        _ if now_secs <= expiry_secs.max(node.trust.rejoin_deadline_secs) => true,
+        Role::Worker => is_within(expiry_secs.max(resumed_at_secs)),
         // A manager holds every secret. If the rest of the cluster stayed up, an operator must
         // confirm that it is still trusted.
-        Role::Manager => woke_secs > end_secs && is_within(woke_secs),
+        Role::Manager => resumed_at_secs > expiry_secs && is_within(resumed_at_secs),
     };
-    let late_secs = now_secs.saturating_sub(end_secs);
+    let late_secs = now_secs.saturating_sub(expiry_secs);
     if may { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) }
 }
 
@@ -67,8 +71,8 @@ mod tests {
             (Manager, 0, end + 99 * DAY, end + 99 * DAY, true),
             (Worker, 0, end + 99 * DAY, end + 99 * DAY + 1, false),
         ] {
-            let mut node = Node { role, certificate_end_secs: end, ..first.node.clone() };
-            node.trust.returns_until_secs = allowed;
+            let mut node = Node { role, certificate_expiry_secs: end, ..first.node.clone() };
+            node.trust.rejoin_deadline_secs = allowed;
             let said = may_reenroll(&node, woke, now);
             let late_secs = now.saturating_sub(end);
             let expected =

@@ -12,8 +12,8 @@ use crate::keys::seal::Sealed;
 use crate::node::KeyPin;
 pub use crate::node::NodeTrust;
 
-/// The maximum number of cross-signed certificates leading back to earlier root CAs. Together with
-/// the node's own certificate, this is the maximum chain length.
+/// The maximum number of cross-signed certificates that link back to earlier root CAs. The longest
+/// allowed chain consists of these plus the node's own certificate.
 pub const LINKS_MAX: usize = 3;
 /// The maximum number of permanently distrusted root CAs. The oldest are evicted first, and will
 /// have expired by then.
@@ -40,7 +40,7 @@ pub struct Roots {
     pub lifetime_secs: Option<u64>,
     /// When the cluster last came back from an outage during which all managers' certificates
     /// expired, in Unix seconds.
-    pub woke_secs: u64,
+    pub resumed_at_secs: u64,
     /// The external CAs that sign with the current root CA. Empty if the managers sign certificates
     /// themselves.
     pub external: Vec<HttpsUrl>,
@@ -56,7 +56,7 @@ impl Default for Roots {
             links: Vec::new(),
             denied: Vec::new(),
             lifetime_secs: None,
-            woke_secs: 0,
+            resumed_at_secs: 0,
             external: Vec::new(),
         }
     }
@@ -92,7 +92,7 @@ pub struct Begin {
     /// The new root CA's generation, which must be the last used generation plus one. The key is
     /// sealed for this generation.
     pub to: Generation,
-    pub manner: RotationMode,
+    pub mode: RotationMode,
     pub options: Options,
     pub certificate: String,
     pub key: Option<Sealed>,

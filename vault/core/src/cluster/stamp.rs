@@ -41,7 +41,7 @@ pub struct Stamped {
 #[derive(Clone, Debug, Default)]
 pub struct Stamper {
     last: Timestamp,
-    /// The latest reference point between timestamps and the monotonic clock. There is none right
+    /// The latest reference point that maps the monotonic clock to timestamps, or `None` right
     /// after startup.
     anchor: Option<Anchor>,
     /// The monotonic clock's reading at the last timestamp.

@@ -11,7 +11,7 @@ fn healthy() -> Facts {
         matched: Some(100),
         silent_ms: Some(0),
         has_missed_call: false,
-        certificate_end_secs: 100 * 86_400,
+        certificate_expiry_secs: 100 * 86_400,
         certificate_lifetime_secs: 100 * 86_400,
         clock: Some(ClockOffset::default()),
         node: None,
@@ -28,7 +28,7 @@ fn healthy() -> Facts {
         membership_view: MembershipView::default(),
         last_index: 100,
         managers: ["a", "b", "c"].map(manager).into(),
-        root_end_secs: 4_000 * 86_400,
+        root_expiry_secs: 4_000 * 86_400,
         disk_free: 10,
         disk_reserve: 5,
         disk_hangs: false,
@@ -67,7 +67,7 @@ fn never_made() -> Backups {
 
 fn just_failed() -> Backups {
     let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::default());
-    let failed = FailedBackup { node, at, reason: "no room".into(), in_a_row: 1 };
+    let failed = FailedBackup { node, at, reason: "no room".into(), consecutive: 1 };
     Backups { failed: Some(failed), ..Backups::default() }
 }
 
@@ -120,10 +120,14 @@ fn each_problem_has_a_warning_and_a_hint() {
         (|facts| facts.disk_free = 1, true, "nearly full"),
         (|facts| facts.memory_used = 100, true, "fill the memory budget"),
         (|facts| facts.memory_used = 95, false, "95% of"),
-        (|facts| facts.managers[0].certificate_end_secs = 90_000, false, "a expires in 24 hours"),
-        (|facts| facts.managers[0].certificate_end_secs = 0, true, "a has expired"),
-        (|facts| facts.root_end_secs = 90_000, false, "root certificate expires in 24 hours"),
-        (|facts| facts.root_end_secs = 3_600, true, "root certificate has expired"),
+        (
+            |facts| facts.managers[0].certificate_expiry_secs = 90_000,
+            false,
+            "a expires in 24 hours",
+        ),
+        (|facts| facts.managers[0].certificate_expiry_secs = 0, true, "a has expired"),
+        (|facts| facts.root_expiry_secs = 90_000, false, "root certificate expires in 24 hours"),
+        (|facts| facts.root_expiry_secs = 3_600, true, "root certificate has expired"),
         (|facts| facts.is_root_known_to_former = true, false, "still holds the CA's key"),
         (|facts| facts.is_rotating = true, false, "re-encrypted"),
         (
@@ -167,7 +171,7 @@ fn warnings_start_exactly_at_their_thresholds() {
         let ahead_ns = i64::try_from(ns).unwrap();
         facts.managers[1].clock = Some(ClockOffset { ahead_ns, within_ns: 0 });
     };
-    let ends = |facts: &mut Facts, secs| facts.managers[0].certificate_end_secs = secs;
+    let ends = |facts: &mut Facts, secs| facts.managers[0].certificate_expiry_secs = secs;
     // Each row has the last healthy value and the first unhealthy one.
     let rows: [(Change, u64, u64, &str); 7] = [
         (
@@ -186,7 +190,7 @@ fn warnings_start_exactly_at_their_thresholds() {
             "a expires in 13 days",
         ),
         (
-            |facts, secs| facts.root_end_secs = secs,
+            |facts, secs| facts.root_expiry_secs = secs,
             3_600 + ROOT_WARN_SECS,
             3_599 + ROOT_WARN_SECS,
             "expires in 364 days",
@@ -218,8 +222,8 @@ fn stored(object: &str, days: [u64; 2]) -> StoredCertificate {
 
 #[test]
 fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
-    // Each row has the certificate's first and last day, the current day, and whether a warning is
-    // expected.
+    // Each row has the first and last day of the certificate's validity, the current day, and
+    // whether a warning is expected.
     for (days, today, is_warned) in [
         ([0, 365], 335, false),
         ([0, 365], 336, true),
@@ -318,13 +322,13 @@ fn short_lived_certificate_does_not_warn_before_renewal() {
     {
         let mut facts = healthy();
         facts.managers[0].certificate_lifetime_secs = lifetime;
-        facts.managers[0].certificate_end_secs = facts.now_secs + left;
+        facts.managers[0].certificate_expiry_secs = facts.now_secs + left;
         assert_eq!(!warnings(&facts).is_empty(), is_warned, "{lifetime} {left}");
     }
 }
 
 #[test]
-fn with_autolock_unlocking_is_suggested_first() {
+fn hint_suggests_unlocking_first_when_autolock_is_on() {
     let mut silent = healthy();
     silent.managers[1].silent_ms = Some(MANAGER_SILENT_MS);
     let leaderless = Facts { has_leader: false, ..healthy() };

@@ -152,7 +152,7 @@ impl SealContext {
     /// Returns the associated data to authenticate with the value. Every field has a fixed length.
     fn associated_data(&self, epoch: Epoch) -> Vec<u8> {
         #[cfg(debug_assertions)]
-        if planted::on(Bug::SealedWithoutItsPlace) {
+        if planted::on(Bug::SealedWithoutAssociatedData) {
             return Vec::new();
         }
         let mut data = Vec::with_capacity(80);

@@ -137,7 +137,8 @@ mod tests {
         let huge = "A".repeat(10 << 20);
         let (short, long) = (key.trim_end_matches('c'), format!("{}A", key.as_str()));
         let (padded, lower) = (format!("{}=", key.as_str()), key.to_lowercase());
-        // A non-canonical encoding of the same bytes. The last two bits must be zero.
+        // Build a non-canonical encoding of the same bytes. It is invalid because its last two bits
+        // are not zero.
         let loose = key.replace("Bwc", "Bwd");
         for text in
             ["", " ", "SWMKEY-1-", "SWMKEY-2-", "SWMTKN-1-a-b", short, &long, &padded, &lower]
@@ -151,7 +152,7 @@ mod tests {
 
     // Case 34.
     #[test]
-    fn only_the_same_bytes_are_equal() {
+    fn keys_are_equal_only_if_all_bytes_match() {
         let key = UnlockKey::new(&[7; 32]);
         assert!(key.equals(&[7; 32]));
         for at in 0..KEY_BYTES {

@@ -1,5 +1,6 @@
-//! Tracks which addresses belong to nodes, so that unknown clients do not compete with them for
-//! connections. An address is not authentication. It only selects the pool of connection slots.
+//! Tracks which addresses belong to nodes, so that unknown clients do not compete with nodes for
+//! connections. The address does not authenticate a connection. It only determines which pool of
+//! connection slots is used.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};

@@ -79,7 +79,8 @@ impl<T> SlotTable<T> {
     }
 
     /// Assigns a uniquely numbered slot to a new connection. If that exceeds a limit, the key with
-    /// the most connections loses its oldest, which is returned for the caller to close.
+    /// the most connections has its oldest connection evicted. The evicted connection is returned
+    /// for the caller to close.
     pub fn take(&mut self, from: LimitKey, connection: T) -> (u64, Option<T>) {
         let number = self.next;
         self.next = self.next.wrapping_add(1);
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_one_host_share_a_key() {
+    fn addresses_of_one_host_share_a_connection_limit() {
         let same = |one: &str, other: &str| {
             let [one, other] = [one, other].map(|text| text.parse::<IpAddr>().unwrap());
             LimitKey::from(one) == LimitKey::from(other)

@@ -1,6 +1,6 @@
-//! Decides which managers a worker trusts after being offline, based on what the managers it knew
-//! report about each other. A manager that was removed in the meantime still has its key and may
-//! claim that nothing changed, but the others will contradict it.
+//! Decides which managers a worker trusts after being offline, based on what the previously known
+//! managers report about each other. A manager that was removed in the meantime still has its key
+//! and may claim that nothing changed, but the others will contradict it.
 //!
 //! Querying and authenticating the managers happens elsewhere.
 
@@ -53,9 +53,9 @@ fn is_confirmed(subject: NodeId, known: &BTreeSet<NodeId>, said: &[Statement]) -
     yes > no || (yes == no && known.contains(&subject))
 }
 
-/// Returns a manager's entry, preferring its own authenticated statement, then that of the first
-/// confirmed manager to list it. A removed manager's statement is ignored, because it could
-/// substitute its own keys for those of other managers.
+/// Returns a manager's entry, taken from its own authenticated statement if possible, and otherwise
+/// from the first confirmed manager that lists it. A removed manager's statement is ignored,
+/// because it could substitute its own keys for those of other managers.
 fn entry<'a>(
     subject: NodeId,
     known: &BTreeSet<NodeId>,
@@ -107,8 +107,8 @@ impl TrustedManagers {
         }
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|one| one.id).collect();
         let heard: Vec<_> = said.iter().filter(|one| electors.contains(&one.from)).collect();
-        // If none of the electors responded, count the responses of the managers that were added
-        // since.
+        // If none of the electors responded, fall back to the responses of managers that were added
+        // after the electors were last updated.
         let counted: Vec<Statement> = match heard.len() {
             0 => said.to_vec(),
             _ => heard.iter().copied().cloned().collect(),

@@ -13,7 +13,7 @@ use crate::node::seat::{Demotion, Seat, SeatChange};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 
-/// A manager according to its node record.
+/// A manager's desired state, taken from its node record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedManager {
     pub raft_id: u64,
@@ -24,7 +24,7 @@ pub struct RecordedManager {
     pub seat: Seat,
 }
 
-/// A manager according to Raft's membership.
+/// A manager's actual state in Raft's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub raft_id: u64,
@@ -42,7 +42,7 @@ pub struct Member {
 pub struct MembershipView {
     pub leader: u64,
     pub last_index: u64,
-    /// The log index of the newest membership.
+    /// The log index of the latest membership change.
     pub membership_index: u64,
     /// During joint consensus, the voter set that will remain.
     pub next_voters: Option<BTreeSet<u64>>,
@@ -222,7 +222,7 @@ impl MembershipView {
         (!names.is_empty()).then_some(Obstacle::Voters(names))
     }
 
-    /// Returns whether a member has flushed the newest membership.
+    /// Returns whether a member has flushed the latest membership change to disk.
     fn is_current(&self, member: &Member) -> bool {
         member.matched >= Some(self.membership_index)
     }

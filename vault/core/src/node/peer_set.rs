@@ -19,9 +19,10 @@ pub struct MemberList {
 /// The peers of one manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerSet {
-    /// The newest membership in the log, together with the last committed one.
+    /// The members from both the newest membership in the log and the last committed membership.
     logged: MemberList,
-    /// The membership in the join response. It applies until the log catches up with it.
+    /// The member list that this manager received when it joined. It is used until the log contains
+    /// a membership that is at least as recent.
     joined: MemberList,
     /// The memberships that peers sent to this manager while it was a learner, keyed by the
     /// sender's Raft ID.
@@ -59,7 +60,7 @@ impl PeerSet {
         self.merge_offers();
     }
 
-    /// Records the removals that a peer has applied, replacing its earlier report.
+    /// Records which managers a peer reports as removed, replacing that peer's earlier report.
     pub fn report_removals(&mut self, peer: u64, removed: BTreeSet<u64>) {
         self.removals.insert(peer, removed);
         self.merge_offers();

@@ -1,7 +1,7 @@
 //! Liveness and readiness probes. Each takes a node's state and returns the reasons that the probe
 //! fails.
 
-/// A node's state, as far as the probes are concerned.
+/// The part of a node's state that the probes check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProbeState {
     /// The node is not in a cluster.
@@ -15,7 +15,7 @@ pub enum ProbeState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServingStatus {
     /// How long the disk has been unresponsive, or `None` if it is responding.
-    pub disk_hangs_ms: Option<u64>,
+    pub disk_stalled_ms: Option<u64>,
     pub has_leader: bool,
     /// Whether the manager has applied every change that was acknowledged before the probe.
     pub is_caught_up: bool,
@@ -28,7 +28,7 @@ pub fn unhealthy(standing: ProbeState) -> Vec<String> {
         ProbeState::NoCluster | ProbeState::Locked => Vec::new(),
         ProbeState::Manager(serving) => {
             let hangs = |ms| format!("the disk has not responded for {ms} ms");
-            serving.disk_hangs_ms.map(hangs).into_iter().collect()
+            serving.disk_stalled_ms.map(hangs).into_iter().collect()
         }
     }
 }
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn probes_reflect_the_nodes_state() {
-        let fine = ServingStatus { disk_hangs_ms: None, has_leader: true, is_caught_up: true };
+        let fine = ServingStatus { disk_stalled_ms: None, has_leader: true, is_caught_up: true };
         let leaderless = ServingStatus { has_leader: false, is_caught_up: false, ..fine };
         for (standing, is_healthy, unready_by) in [
             (ProbeState::Manager(fine), true, None),
@@ -79,7 +79,7 @@ mod tests {
                 Some("caught up"),
             ),
             (
-                ProbeState::Manager(ServingStatus { disk_hangs_ms: Some(1_200), ..fine }),
+                ProbeState::Manager(ServingStatus { disk_stalled_ms: Some(1_200), ..fine }),
                 false,
                 Some("1200 ms"),
             ),

@@ -1,4 +1,4 @@
-//! A manager's seat is the part of its node record that Raft's membership is reconciled with.
+//! A manager's seat: the part of its node record that describes its desired Raft membership.
 //!
 //! The record holds the desired state, and the membership holds the actual state. The `membership`
 //! module chooses the steps from one to the other.
@@ -50,9 +50,9 @@ pub enum SeatChange {
     /// Records that the manager has switched to the next key.
     UseKey(KeyPin),
     StartDemotion,
-    /// Makes the node a worker, after the membership without it was committed.
+    /// Makes the node a worker once its removal from Raft's membership has been committed.
     FinishDemotion,
-    /// Records that the manager has received the removal at this index.
+    /// Records that the manager has learned of another manager's removal at this log index.
     SeeRemoval(u64),
 }
 

@@ -1,5 +1,5 @@
-//! Decides how many tasks to keep for each slot: the cluster's history limit, or more while
-//! scheduling decisions depend on them.
+//! Decides how many tasks to keep in each slot's history. This is normally the cluster's history
+//! limit, but more tasks are kept while scheduling decisions depend on them.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use crate::state::State;
 /// A slot's progress in the current run of its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The slot has not had a task yet.
+    /// No task has been created for the slot yet.
     Open,
     /// The slot's task is running or waiting to be retried.
     Active,
@@ -131,7 +131,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Returns whether this task is the record that a job's slot has completed.
+/// Returns whether this task must be kept to record that a job's slot has completed.
 pub(super) fn is_record(of: &Service, task: &Task) -> bool {
     of.spec.is_job() && task.spec_index == of.spec_index && task.status.state == TaskState::Complete
 }

@@ -12,7 +12,7 @@ use crate::service::{Order, Service, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// Returns whether a node runs tasks at all. A Docker Engine does so only as a worker.
+/// Returns whether a node can run tasks. A stock Docker Engine can run them only if it is a worker.
 pub fn runs_tasks(node: &Node) -> bool {
     node.engine.is_none() || node.role == Role::Worker
 }
@@ -85,7 +85,7 @@ enum Obstacle {
 }
 
 impl Obstacle {
-    /// Returns whether this blocks only additional tasks, not existing ones.
+    /// Returns whether this obstacle only prevents new tasks, without affecting existing ones.
     fn is_for_next_task(self) -> bool {
         match self {
             Self::Resources | Self::Port | Self::Full | Self::SilentEngine => true,
@@ -164,8 +164,9 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
         *count = count.saturating_add(1);
     }
     if is_taken {
-        // A global service can use at least one node, so report only the nodes whose engine is not
-        // responding. Their tasks cannot move to another node.
+        // This global service can run on at least one node, so report only the nodes whose engine
+        // is not responding. Those matter because a global service's tasks cannot move to another
+        // node.
         counts.retain(|why, _| *why == Obstacle::SilentEngine);
         unconfirmed = None;
     }
@@ -230,7 +231,8 @@ pub(super) fn choose(
     own: &Load,
     all: &Load,
     taken: &Reservations,
-    (row, rejecting): (&RejectionStreak, &RejectingNodes),
+    row: &RejectionStreak,
+    rejecting: &RejectingNodes,
 ) -> Option<NodeId> {
     let takes = |node: &&&Arc<Node>| {
         service.admits(node)
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn node_is_abandoned_after_a_day_of_silence() {
+    fn node_is_considered_gone_after_a_day_offline() {
         for (heard_secs, expected) in
             [(10, NodeEligibility::Gone), (11, NodeEligibility::Lost), (0, NodeEligibility::Lost)]
         {

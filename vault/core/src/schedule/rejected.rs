@@ -39,11 +39,13 @@ fn rejected_last(state: &State, node: NodeId) -> usize {
     tasks.iter().rev().take_while(|task| is_rejected(task)).count()
 }
 
-/// The nodes that rejected a slot's most recent consecutive tasks, all of which had the same spec.
+/// The nodes that rejected a slot's latest tasks. Only consecutive rejections of the same spec are
+/// included.
 pub(super) struct RejectionStreak(Vec<NodeId>);
 
 impl RejectionStreak {
-    /// Finds the streak in a slot's tasks, given from oldest to newest.
+    /// Finds the latest run of consecutive rejections. `tasks` must be ordered from oldest to
+    /// newest.
     pub(super) fn of(tasks: &[&Arc<Task>]) -> Self {
         let newest = tasks.last().map(|task| task.spec_index);
         let is_of_row = |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;

@@ -25,8 +25,8 @@ fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
     delay_ns.min(REJECTED_DELAY_NS_MAX).max(policy.delay_ns)
 }
 
-/// Returns the restart that follows an exited task, or `None` if there is none. `rejected` is the
-/// number of consecutive rejections, including this task.
+/// Returns the next attempt for an exited task, or `None` if it should not be restarted. `rejected`
+/// is the number of consecutive rejections, including this task.
 pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<NextAttempt> {
     let ended = task.status.at;
     let is_wanted = match (task.status.state, policy.condition) {

@@ -90,8 +90,8 @@ impl<'a> Rollout<'a> {
         let allowed = found.slots.saturating_mul(self.rules.failures_permille.into());
         let failed = found.last_failure.filter(|_| permille > allowed);
         if let Some(task) = failed.filter(|_| self.rules.on_failure != FailureAction::Continue) {
-            // Never roll back a rollback, or a new secret version that other services may also
-            // read.
+            // Do not roll back automatically if this update is itself a rollback, or if it was
+            // caused by a new secret version, which other services may also be using.
             let goes_back = self.rules.on_failure == FailureAction::Rollback
                 && update.cause == Cause::Spec
                 && self.service.previous.is_some();

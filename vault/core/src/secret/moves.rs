@@ -13,7 +13,8 @@ pub struct Move {
     pub index: u64,
 }
 
-/// The latest move of each label away from each retained version. Most objects have none.
+/// Records when each label last stopped pointing to each retained version. This is empty for most
+/// objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moves(
     /// The moves, oldest first. An empty list is stored as `None`.

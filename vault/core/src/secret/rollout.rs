@@ -120,7 +120,7 @@ struct Follower<'a> {
     specs: BTreeSet<u64>,
 }
 
-/// The nodes and slots that try a version first, keyed by service and canary count.
+/// The nodes and slots that receive a canary version, keyed by service and number of canary tasks.
 type CanaryTargets = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
 
 /// A version that is being tried by canary tasks.

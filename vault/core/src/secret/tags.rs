@@ -33,17 +33,18 @@ pub enum VersionLabelError {
 }
 
 impl VersionLabel {
-    /// Returns the label for the version that tasks read.
+    /// Returns the `current` label, which marks the version that tasks read.
     pub fn current() -> Self {
         Self(Text::Current)
     }
 
-    /// Returns the label for the version that was current before.
+    /// Returns the `previous` label, which marks the version that was active before the current
+    /// one.
     pub fn previous() -> Self {
         Self(Text::Previous)
     }
 
-    /// Returns the label for a version that is waiting to be activated.
+    /// Returns the `pending` label, which marks a version that is waiting to be activated.
     pub fn pending() -> Self {
         Self(Text::Pending)
     }

@@ -1,5 +1,5 @@
-//! A node's assignments: its tasks and the versions they were granted. A node is sent nothing else,
-//! so a compromised node cannot reveal anything else.
+//! A node's assignments: its tasks, and the secret and config versions granted to them. A node
+//! receives nothing else, so a compromised node cannot reveal other secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,8 +31,7 @@ pub struct Assignment {
     /// The version that the task should have for each grant. An entry is `None` if the version does
     /// not exist, or if the task keeps its existing version.
     pub versions: Vec<Option<u32>>,
-    /// The log index of the latest change to the granted secrets and configs that this assignment
-    /// includes.
+    /// The log index of the latest secret or config change that is reflected in this assignment.
     pub seen: u64,
 }
 

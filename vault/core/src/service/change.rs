@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn pinned_grant_must_be_re_added_to_unpin() {
+    fn unpinning_requires_granting_the_secret_again() {
         let follows = grant(ObjectId::from_entropy([5; 17]), "a", "x");
         let pinned = Grant { version: VersionRef::Number(3), ..follows.clone() };
         let of = |grant: &Grant, follow| {

@@ -108,7 +108,7 @@ pub struct Port {
     /// The port on the node, or 0 to let the engine choose.
     pub published: u16,
     /// Whether the port was requested in routing mesh mode. Docker clients use that mode by
-    /// default, and match on it when they look the port up.
+    /// default, and compare the mode when they look up a port.
     pub is_mesh: bool,
 }
 
@@ -219,8 +219,8 @@ fn resolve_var_run(path: &str) -> String {
     }
 }
 
-/// The ulimits that only root may set. Raising them lets a task outrank the daemon or lock the
-/// node's memory.
+/// The ulimits that only root may set. Raising them lets a task run at a higher priority than the
+/// daemon, or lock the node's memory.
 const HOST_ULIMITS: [&str; 3] = ["rtprio", "nice", "memlock"];
 
 /// Returns whether `path` is `directory` or is inside it.

@@ -16,7 +16,7 @@ pub struct Health {
     pub timeout_ns: u64,
     /// The number of consecutive failed checks after which the task fails.
     pub retries: u32,
-    /// A grace period after startup. Failed checks are ignored during it, until the first one
+    /// A grace period after startup. During this period, failed checks are ignored until a check
     /// passes.
     pub start_period_ns: u64,
     /// The check interval during the start period.

@@ -1,5 +1,6 @@
-//! Named networks. Each is an engine bridge on every node, where containers reach each other by
-//! service name. They do not span nodes.
+//! Named networks. Each one is a Docker bridge network that exists separately on every node.
+//! Containers on the same node reach each other by service name, but the networks do not span
+//! nodes.
 
 use crate::limits::NETWORK_NAME_BYTES_MAX;
 

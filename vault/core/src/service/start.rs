@@ -1,5 +1,5 @@
-//! A task's launch settings as users and Docker clients provide them: as strings, where an empty
-//! string means unset.
+//! A task's launch settings in the form that users and Docker clients provide them. The settings
+//! are strings, and an empty string means unset.
 
 use super::{ContainerOptions, Image, ImageRef, ImageUser, Limits, RunAs, SpecError, TaskSpec};
 

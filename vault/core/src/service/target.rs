@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn link_above_a_mount_is_rejected() {
+    fn link_at_parent_directory_of_mount_is_rejected() {
         let spec = with(targeting(image(), &["config:/app"]), |task| {
             let source = Source::Bind { path: "/data".into(), propagation: String::new() };
             let mount = Mount { target: "/app/data".into(), is_read_only: false, source };

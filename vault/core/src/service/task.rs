@@ -150,11 +150,11 @@ impl ContainerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub reserved: Reserved,
-    /// The ports that have a fixed number on the node.
+    /// The static host ports that the task reserves on its node.
     pub ports: Vec<Port>,
 }
 
-/// A version that a task has in its files or is about to receive.
+/// A secret or config version that has been delivered to a task, or is about to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldVersion {
     pub object: ObjectId,
@@ -176,7 +176,7 @@ pub struct Task {
     /// created.
     pub spec_index: u64,
     pub status: TaskStatus,
-    /// When the node first reported the task as running. `None` for tasks that predate this field.
+    /// When the node first reported the task as running, if it has done so.
     pub started: Option<Timestamp>,
     /// The number of consecutive restarts so far, if the policy counts them.
     pub attempt: u32,

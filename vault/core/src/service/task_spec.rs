@@ -170,7 +170,8 @@ pub struct TaskSpec {
     pub delivery: Delivery,
     /// The limits for a command. An image's limits are in its container options.
     pub limits: Limits,
-    /// Counts forced updates, which replace tasks without any other change.
+    /// The number of forced updates. Incrementing it replaces the tasks even if nothing else has
+    /// changed.
     pub forced: u64,
 }
 
@@ -236,7 +237,8 @@ pub enum Delivery {
     /// Secrets are served by a file system that is private to the task. No one else can access it,
     /// not even root.
     Strict,
-    /// In-memory files, updated by a rename that file watchers can see. Opens are not audited.
+    /// Secrets are stored as in-memory files. Updates use a rename, which file watchers can detect.
+    /// File opens are not audited.
     Memory,
 }
 

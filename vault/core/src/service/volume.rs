@@ -21,7 +21,8 @@ pub const VOLUME_COMMAND: [&str; 2] = ["sleep", "infinity"];
 /// The value of `VolumeReport::blind_spot` when the report was truncated.
 const TOO_MANY: &str = "it has more containers and units than it can report";
 
-/// A node's report of its volume consumers, including any gaps in what it can see.
+/// A node's report of the containers and systemd units that use its volumes, and of whether that
+/// list may be incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeReport {
     /// Whether the node serves volumes to a Docker Engine.
@@ -60,13 +61,13 @@ pub struct Consumer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HolderKind {
     Task,
-    /// The files of a volume on one node, whether or not a consumer reads them.
+    /// A volume's files on one node, regardless of whether any container or unit reads them.
     Volume,
     Container,
     Unit,
 }
 
-/// The reaction to a rotation that a consumer has opted in to.
+/// The action that a consumer has opted in to for when one of its secrets is rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRotation {
     Nothing,
@@ -81,7 +82,7 @@ pub enum Restart {
     Idle,
     /// The node has consumers to restart and is waiting for its turn.
     Wanted,
-    /// It is this node's turn. Only the managers set this.
+    /// The node may restart its consumers now. Only the managers set this state.
     Granted,
     /// Restarting a consumer with the volume's current versions failed, so the rolling restart is
     /// paused on all nodes.

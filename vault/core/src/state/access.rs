@@ -24,9 +24,9 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Sets the root CA of the remote API. An existing root is kept unless `replaces` is set.
-    /// Replacing the root logs everyone out, because anyone with the old root key could have
-    /// tricked users into signing anything.
+    /// Sets the root CA of the remote API. An existing root CA is kept unless `replaces` is set.
+    /// Replacing it logs everyone out, because an attacker with the old CA key could have
+    /// impersonated the API and tricked users into signing login requests.
     pub(super) fn set_api_root(
         &mut self,
         root: ApiRoot,
@@ -43,8 +43,9 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Applies a read of secret values, which only checks that the requested versions exist. The
-    /// state does not change, because the log entry itself is the record of the read.
+    /// Applies a command that reads secret values. This only checks that the requested versions
+    /// exist. The state does not change, because the command's only purpose is to record the read
+    /// in the log.
     pub(super) fn read_values(&self, versions: &[(ObjectId, u32)]) -> Result<Outcome, Refusal> {
         for (id, number) in versions {
             let secret = self.secrets().get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;

@@ -55,7 +55,7 @@ impl State {
         match action {
             NodeAction::Admit(node) => self.admit_node(stamp, *node),
             NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
-            NodeAction::EndFormerKeys(id, pin) => self.end_former_keys(stamp, id, pin),
+            NodeAction::RetireOldKeys(id, pin) => self.retire_old_keys(stamp, id, pin),
             NodeAction::DescribeManager(id, place) => self.describe_manager(stamp, id, place),
             NodeAction::Describe(id, said) => self.describe_node(stamp, id, *said),
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),

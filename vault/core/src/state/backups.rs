@@ -26,7 +26,7 @@ impl State {
             let id = cluster.id.object();
             stamp.event(ObjectKind::Cluster, EventAction::Update, id, name);
         }
-        // The backup controller watches this index.
+        // Advance the workload index to wake the backup controller.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }

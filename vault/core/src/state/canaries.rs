@@ -22,7 +22,8 @@ impl State {
         self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
     }
 
-    /// Returns the subject that started an object's running canary, unless it was root.
+    /// Returns the identity or group that started an object's running canary, or `None` if root
+    /// started it.
     pub fn canary_author(&self, id: ObjectId) -> Option<&SubjectName> {
         self.canary_authors.get(&id)
     }
@@ -32,9 +33,9 @@ impl State {
         self.canary_authors.iter().map(|(id, author)| (*id, author))
     }
 
-    /// Returns the canaries that an action starts, each with the subject whose rights allow it. The
-    /// subject is either the caller's identity or a group that the caller belongs to only through
-    /// its current login.
+    /// Returns the objects for which an action starts a canary, each with the subject to record as
+    /// the canary's author. The author is the caller's identity if that has write access, and
+    /// otherwise a group that the caller belongs to only through its current login.
     pub(super) fn canaries_started(
         &self,
         rights: &Rights,
@@ -52,7 +53,8 @@ impl State {
         tried.filter_map(|version| author(version.id)).collect()
     }
 
-    /// Returns the author of an object's canary if they are no longer allowed to change the object.
+    /// Returns the subject that started an object's canary, if that subject has since lost write
+    /// access to the object.
     pub(crate) fn revoked_canary_author(
         &self,
         class: Class,
@@ -82,8 +84,8 @@ impl State {
         })
     }
 
-    /// Ends canaries with the result that the leader decided on. Does nothing if an operator has
-    /// already ended one of them.
+    /// Ends the canaries listed in the leader's decision and records their result. Does nothing if
+    /// an operator has already ended one of them.
     pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
         let Decision { class, targets, failure } = decision;
         let end = |(id, version): (ObjectId, u32)| {
@@ -100,9 +102,9 @@ impl State {
         Outcome::Done
     }
 
-    /// If the change from `before` to `after` ends a canary, records the canary's outcome and
-    /// returns it as the list of changes for an event. The result is `Passed` if the canary version
-    /// has become current, and `otherwise` if not.
+    /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns
+    /// that outcome as event attributes. The recorded result is `Passed` if the canary version has
+    /// become current. In any other case it is the `otherwise` argument.
     pub(super) fn note_canary_end(
         &mut self,
         stamp: &Stamp,

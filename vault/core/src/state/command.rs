@@ -46,11 +46,12 @@ pub struct Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
     pub uid: u32,
-    /// 0 if the kernel did not report a PID.
+    /// The caller's process ID, or 0 if the kernel did not report one.
     pub pid: u32,
-    /// The call's number in `access::Call`.
+    /// The number of the API call, as defined by `access::Call`.
     pub call: u16,
-    /// The manager that received the call and vouches for the other fields.
+    /// The manager that received the call. It is trusted to have filled in the other fields
+    /// correctly.
     pub node: Option<NodeId>,
     /// The holder of the client certificate, for a remote call.
     pub client: Option<Arc<Holder>>,
@@ -96,8 +97,8 @@ pub struct CreateCluster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaiseLevel {
     pub level: Level,
-    /// The version of `cofferd` that proposed the increase. Nodes that are too old are told to
-    /// upgrade to it.
+    /// The version of `cofferd` that proposed the increase. Nodes that do not support the new level
+    /// are told to upgrade to this version.
     pub version: String,
 }
 
@@ -115,12 +116,12 @@ pub struct NewObject {
     pub sealed: Sealed,
 }
 
-/// The activation of a data key.
+/// A command to start sealing new values with the data key of a newer epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UseEpoch {
     pub epoch: Epoch,
-    /// The key's digest. It is needed because two leaders may each have generated a key for the
-    /// same epoch.
+    /// The data key's digest. The epoch alone does not identify a key, because two leaders may each
+    /// have generated a key for the same epoch.
     pub digest: Option<KeyDigest>,
     /// The log indexes of the pending actions that this key was generated for.
     pub fulfils: Vec<u64>,
@@ -136,13 +137,14 @@ impl From<Epoch> for UseEpoch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewVersion {
     pub id: ObjectId,
-    /// The version number that the value was sealed for. The command is rejected if the number is
-    /// already taken.
+    /// The version number that was used when the value was sealed. The command is rejected if
+    /// another version already has this number.
     pub number: u32,
     pub sealed: Sealed,
     /// Whether the version becomes current immediately. Otherwise it is labeled `pending`.
     pub activate: bool,
-    /// The number of tasks per service that read the version while it is pending.
+    /// The number of canary tasks per service, which receive the new version while it is still
+    /// pending.
     pub canary: u8,
     /// An optional user-defined label for the new version.
     pub label: Option<VersionLabel>,
@@ -183,10 +185,10 @@ pub struct Issued {
     pub pin: KeyPin,
     /// The PEM-encoded certificate.
     pub certificate: String,
-    pub end_secs: u64,
+    pub expiry_secs: u64,
     /// The role in the certificate. The command is rejected if the node's role has since changed.
     pub role: Role,
-    /// The certificate request from a stock engine. Empty for a Coffer node.
+    /// The certificate signing request if the node is a Docker Engine. Empty for a Coffer node.
     pub request: Vec<u8>,
     /// The root CA that signed the certificate. The command is rejected if the signing root has
     /// since changed.
@@ -201,7 +203,7 @@ pub struct ManagerDescription {
     pub engine_version: String,
     /// The highest feature level that the manager supports.
     pub level: Level,
-    /// `None` while the manager is joining.
+    /// Details of the manager's machine, or `None` while the manager is still joining.
     pub machine: Option<Machine>,
 }
 
@@ -234,7 +236,8 @@ pub enum TaskChange {
     Desire(TaskId, TaskState),
     /// Deletes a task that has exited and is no longer needed as history.
     Forget(TaskId),
-    /// Gives up on a task whose node is permanently gone and will never report its exit.
+    /// Marks a task as orphaned because its node is permanently gone and will never report that the
+    /// task exited.
     Orphan(TaskId),
     /// Advances a service's rolling update. The number is the log index at which the update
     /// started, or 0 if the service has no update.
@@ -244,10 +247,11 @@ pub enum TaskChange {
 /// A state transition of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateTransition {
-    /// Starts an update because a value that the tasks read has a new version.
+    /// Starts a rolling update because a secret or config that the tasks use has a new version.
     Begin,
     Finish,
-    /// Pauses the update because too many tasks failed. Holds the last task that failed.
+    /// Pauses the update because too many tasks failed. The ID is that of the last task that
+    /// failed.
     Pause(TaskId),
     /// Like `Pause`, but rolls the service back to its previous spec.
     RollBack(TaskId),

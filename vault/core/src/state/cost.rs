@@ -1,8 +1,8 @@
 //! Estimates how long a command takes to store and to apply.
 //!
-//! Commands are applied one after the other, so an expensive one delays all that follow. The
-//! estimate limits how much one caller may have in that queue, and decides which commands are
-//! applied on another thread. It never changes an outcome.
+//! Commands are applied sequentially, so an expensive command delays all later ones. The estimate
+//! limits how much work one caller may have queued, and decides which commands are applied on a
+//! separate thread. It never affects a command's outcome.
 
 use super::State;
 use crate::access::PolicyChange;
@@ -12,7 +12,7 @@ use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 /// The maximum cost. One unit is roughly the cost of creating a small secret.
 pub const COST_MAX: u16 = 256;
 const BYTES_PER_UNIT: u64 = 4 << 10;
-/// The number of tasks to visit, or values to look up, that add up to one unit of cost.
+/// The number of task visits or value lookups that count as one unit of cost.
 const ITEMS_PER_UNIT: usize = 16;
 /// The cost of visiting one service. It is high because a service may have a thousand grants.
 const UNITS_PER_SERVICE: usize = 4;

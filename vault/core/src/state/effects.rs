@@ -11,18 +11,19 @@ use crate::name::{Folded, Named};
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// The maximum number of effects in a response. Users are unlikely to read a longer list.
+/// The maximum number of gained or lost rights listed in a response. Users are unlikely to read a
+/// longer list.
 const EFFECTS_MAX: usize = 200;
 /// The maximum number of binding pairs compared per response. It keeps the work well under a
 /// second.
 const PAIRS_MAX: usize = 1_000_000;
-/// The maximum number of objects counted per effect.
+/// The maximum number of affected objects that are counted for each change in rights.
 const COUNTED_MAX: usize = 1_000;
 /// The maximum number of identities, and of objects, that each effect lists by name.
 const SUBJECTS_NAMED: usize = 20;
 const OBJECTS_NAMED: usize = 5;
 
-/// A set of rights that is gained or lost over a name pattern.
+/// A set of rights that is gained or lost on the objects that match a name pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RightChange {
     pub is_gain: bool,
@@ -32,8 +33,8 @@ pub struct RightChange {
     /// Narrower patterns that the change does not affect.
     pub except: Vec<Names>,
     /// The time at which the change takes effect, if another binding grants the same rights until
-    /// then. If that binding has a broader pattern, this is `FOREVER`, because the binding may be
-    /// hidden from the user who views the result.
+    /// then. If that other binding has a broader pattern, the user viewing the result may not be
+    /// allowed to see it, so its expiry is replaced with `FOREVER`.
     pub from: Option<Timestamp>,
     pub until: Timestamp,
 }
@@ -43,8 +44,8 @@ pub struct RightChange {
 pub struct Sample {
     pub first: Vec<String>,
     pub count: usize,
-    /// Set if counting stopped early, so there may be more.
-    pub is_cut: bool,
+    /// Whether counting stopped early, in which case the real total may be higher.
+    pub is_truncated: bool,
 }
 
 /// A change in rights, with the subjects and objects that it affects.
@@ -63,7 +64,7 @@ pub struct Effect {
 pub struct Effects {
     pub listed: Vec<Effect>,
     /// Set if the list was truncated.
-    pub is_cut: bool,
+    pub is_truncated: bool,
 }
 
 impl State {
@@ -94,13 +95,13 @@ impl State {
                 found.entry(change).or_default().insert(subject);
             }
         }
-        let is_cut = pairs > PAIRS_MAX || found.len() > EFFECTS_MAX;
+        let is_truncated = pairs > PAIRS_MAX || found.len() > EFFECTS_MAX;
         let listed = found.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
             let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
-            let subjects = Sample { first, count: subjects.len(), is_cut: false };
+            let subjects = Sample { first, count: subjects.len(), is_truncated: false };
             Effect { objects: self.objects_of(&change, reader), subjects, change }
         });
-        Effects { listed: listed.collect(), is_cut }
+        Effects { listed: listed.collect(), is_truncated }
     }
 
     /// Returns the secrets whose values a subject can obtain, either directly or through a service.
@@ -156,10 +157,11 @@ fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
     let is_changed = |name: &&str| !change.except.iter().any(|names| names.covers(name));
     let counted: Vec<_> = reached.by_ref().take(COUNTED_MAX).filter(is_changed).collect();
     let first = counted.iter().take(OBJECTS_NAMED).map(ToString::to_string).collect();
-    Sample { first, count: counted.len(), is_cut: reached.next().is_some() }
+    Sample { first, count: counted.len(), is_truncated: reached.next().is_some() }
 }
 
-/// Returns the bindings of a subject and its groups, with their expiry capped at the identity's.
+/// Returns the bindings of a subject and its groups. Each binding's expiry is capped at the time
+/// when the identity itself expires.
 fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
     let identity = policy.identity(subject.as_str());
     let end = identity.map_or(FOREVER, |one| one.until);

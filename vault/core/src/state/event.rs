@@ -34,7 +34,7 @@ pub struct Event {
     pub is_by_root: bool,
 }
 
-/// A changed attribute, using Swarm's name for it.
+/// A changed attribute of an object. Attribute names match those in Swarm's events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub what: &'static str,

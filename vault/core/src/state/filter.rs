@@ -8,7 +8,7 @@ use crate::limits::FILTERS_MAX;
 use crate::name::Folded;
 use crate::secret::Class;
 
-/// An error from parsing filters. The first message matches Swarm's.
+/// An error from parsing list filters. The message for an unknown filter matches Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
     #[error("invalid filter '{0}'")]
@@ -17,7 +17,8 @@ pub enum FilterError {
     TooMany { count: usize },
 }
 
-/// A set of list filters. An object must match any one ID or name filter, and every label filter.
+/// A set of list filters. An object must match at least one of the ID and name filters, if there
+/// are any, and all of the label filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters {
     id_prefixes: Vec<String>,
@@ -70,12 +71,12 @@ impl Filters {
     }
 }
 
-/// Key-value filters for lists that are filtered just before they are displayed. As in Docker, an
-/// item must match every key, but only one of the values given for each key.
+/// Key-value filters that are applied to a list just before it is displayed. As in Docker, an item
+/// must match at least one of the values given for every key.
 pub struct Pairs(Vec<(String, String)>);
 
 impl Pairs {
-    /// Accepts the pairs if all keys are in `known`. Otherwise returns the first unknown key.
+    /// Creates the filters. Returns the first key that is not listed in `known` as an error.
     pub fn of(pairs: Vec<(String, String)>, known: &[&str]) -> Result<Self, String> {
         match pairs.iter().find(|(key, _)| !known.contains(&key.as_str())) {
             Some((key, _)) => Err(key.clone()),

@@ -18,7 +18,7 @@ use crate::state::command::{
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// The memory and tasks that a change adds.
+/// The amount of memory and the number of tasks that a change adds to the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Growth {
     pub memory_bytes: u64,
@@ -26,7 +26,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// Returns a percentage of the memory budget and of the task limit.
+    /// Returns the quota that equals `percent` of the memory budget and of the task limit.
     pub fn share(memory_budget: u64, percent: u8) -> Self {
         let part = |whole: u64| (whole / 100).saturating_mul(percent.into());
         Self { memory_bytes: part(memory_budget), tasks: part(TASKS_MAX) }
@@ -73,7 +73,8 @@ pub enum CapacityError {
 }
 
 impl State {
-    /// Returns the growth that an action causes. Removing or replacing something causes none.
+    /// Returns how much memory and how many tasks an action adds. An action that only removes or
+    /// replaces something adds nothing.
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         let sum = |all: &mut dyn Iterator<Item = u64>| memory(all.fold(0, u64::saturating_add));
@@ -119,7 +120,8 @@ impl State {
         }
     }
 
-    /// Returns the growth from giving this spec to a new or existing service.
+    /// Returns how much memory and how many tasks are added by creating or updating a service with
+    /// this spec.
     fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
         let known = known.and_then(|id| self.services().get(id.object()));
@@ -127,7 +129,8 @@ impl State {
             (known.map_or(0, |one| tasks_of_service(one, nodes)), tasks_of(spec, nodes));
         let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
             let current = tasks_of(&known.spec, nodes);
-            // A no-op update keeps the earlier rollback target.
+            // If the update changes nothing, the rollback target is still the previous spec, so
+            // count that spec as well.
             let older = known.previous.as_deref().filter(|_| current == own);
             current.max(older.map_or(0, |older| tasks_of(older, nodes)))
         });
@@ -141,7 +144,8 @@ impl State {
     pub fn check_capacity(
         &self,
         actor: Option<&Actor>,
-        (own, all): (Growth, Growth),
+        own: Growth,
+        all: Growth,
         memory_budget: u64,
     ) -> Result<(), CapacityError> {
         let is_root = actor.is_some_and(|actor| self.is_root(actor.caller));
@@ -213,7 +217,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns the broadest binding pattern, other than `*`, that covers a name or prefix.
+    /// Returns the broadest name pattern in any binding, other than `*`, that covers a name or
+    /// prefix.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
         let all = self.policy().bindings().map(|binding| &binding.names);
         let wider = all.filter(|names| !names.is_all() && names.covers(name));
@@ -241,9 +246,8 @@ fn rolls_back(spec: &ServiceSpec) -> bool {
     spec.update.on_failure == FailureAction::Rollback
 }
 
-/// Returns the number of tasks that a service counts as toward the task limit. An automatic
-/// rollback bypasses the limit check, so capacity for the previous spec stays reserved until the
-/// update finishes.
+/// Returns how much a service counts toward the task limit. An automatic rollback bypasses the
+/// limit check, so capacity for the previous spec stays reserved until the update finishes.
 fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     let may_go_back =
         rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::is_in_progress);
@@ -251,11 +255,11 @@ fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
 }
 
-/// Returns the number of tasks that a spec counts as toward the task limit. A global service has
-/// one task per node.
+/// Returns how much a spec counts toward the task limit. A global service has one task per node.
 ///
-/// Each task is sent its whole spec and holds a version of each grant, so a large task counts as
-/// several. A service without tasks still costs the scheduler as much as one task.
+/// A large task counts as several, because its node receives the whole spec and a version of every
+/// granted object. A service without tasks counts as one, because the scheduler still has to
+/// process it.
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
     let tasks =
         if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
@@ -336,17 +340,17 @@ mod tests {
         let state = cluster();
         let used = state.whole_memory_bytes();
         let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::CLUSTER });
-        let grown = |memory_bytes| [Growth { memory_bytes, tasks: 0 }; 2].into();
+        let grown = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         for (actor, most) in
             [(actor(Caller::Root), 1_000), (actor(Caller::Operator), 900), (None, 900)]
         {
-            let room = |more| state.check_capacity(actor.as_ref(), grown(more), 1_000);
+            let room = |more| state.check_capacity(actor.as_ref(), grown(more), grown(more), 1_000);
             assert_eq!(room(most - used), Ok(()), "{actor:?}");
             let refused = CapacityError::Memory { used: most + 1, budget: most };
             assert_eq!(room(most - used + 1), Err(refused), "{actor:?}");
         }
         let (none, much) = (Growth::default(), Growth { memory_bytes: 9_999, tasks: 9 });
-        assert_eq!(state.check_capacity(None, (none, much), 1_000), Ok(()));
+        assert_eq!(state.check_capacity(None, none, much, 1_000), Ok(()));
         assert_eq!(much.with(much).without(much), much);
     }
     #[test]
@@ -368,7 +372,7 @@ mod tests {
         let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
         let judge = |state: &State, actor: Option<&Actor>, action: &Action| {
             let growth = state.growth(action);
-            state.check_capacity(actor, (growth, growth), u64::MAX)
+            state.check_capacity(actor, growth, growth, u64::MAX)
         };
         let most = TASKS_MAX - TASKS_MAX / ROOT_RESERVE_DIVISOR;
         state.run(2, at(11, create(8, "web", 10)));

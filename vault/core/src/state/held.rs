@@ -1,5 +1,5 @@
-//! Tracks which versions tasks hold, both for display and to protect those versions from
-//! destruction.
+//! Tracks which secret and config versions each task holds, so that holders can be listed and
+//! versions in use are not destroyed.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::service::{Follow, Grant, TaskSpec};
 use crate::state::command::{HolderName, Refusal, TaskReport};
 use crate::time::Timestamp;
 
-/// The number of a service's tasks that hold one version.
+/// The number of tasks in one service that hold a particular version of a secret or config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub version: u32,
@@ -36,7 +36,8 @@ pub struct CanaryOrders {
 }
 
 impl State {
-    /// Returns the holders of an object, ordered by version and then by service.
+    /// Returns how many tasks of each service hold each version of an object, ordered by version
+    /// and then by service.
     pub fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
         self.tasks.holders(object)
     }
@@ -124,8 +125,8 @@ impl State {
         objects.map(|object| object.meta.version_index).max().unwrap_or(0)
     }
 
-    /// Returns the version that a task should get for a grant. A running task keeps its current
-    /// version if the grant was removed or the task is stopping.
+    /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
+    /// was removed or the task is stopping, so a running task keeps the version that it has.
     fn version_for(
         &self,
         task: &Task,
@@ -147,7 +148,7 @@ impl State {
                 Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
             return tried.or_else(|| self.version_of(grant));
         }
-        // A task that has not started yet starts with the versions it was created with.
+        // A task that has not started yet receives the versions that it was created with.
         let begins = is_new && stays;
         let held = task.held.iter().filter(|held| begins && held.object == grant.object);
         held.map(|held| held.version).next()
@@ -206,8 +207,9 @@ impl State {
 
     /// Returns the nodes of a global service in the order in which they are chosen for a canary.
     ///
-    /// A node that already has a canary version stays chosen. Otherwise running nodes are
-    /// preferred, especially those whose containers and units would reveal a bad version.
+    /// Nodes that already have a canary version come first, so that the choice is stable. Ready
+    /// nodes come next, especially those with containers or systemd units that use the volume,
+    /// since those would fail on a bad version.
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
         let is_tried = |held: &HeldVersion| {
@@ -228,9 +230,9 @@ impl State {
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
 
-    /// Removes the versions that the task was not granted from a task report. Returns `None` if the
-    /// remaining report would not change the task. If the node claims to have seen a change that
-    /// never happened, that claim is ignored.
+    /// Sanitizes a task report by removing versions of objects that the task was not granted, and
+    /// by ignoring a `seen` index that refers to a change that never happened. Returns `None` if
+    /// the sanitized report would not change the task.
     pub fn filter_report(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
@@ -319,8 +321,9 @@ impl State {
         granted.chain(self.holders(object).map(|holder| holder.service)).collect()
     }
 
-    /// Returns the history of the version labels that a service follows on this object. For a
-    /// removed service those labels are unknown, so the history of all labels is returned.
+    /// Returns the history of the version labels that a service's grants use for this object. The
+    /// grants of a removed service are unknown, so in that case the history of all labels is
+    /// returned.
     fn moves_followed<'a>(
         &self,
         object: &'a Versioned,

@@ -25,7 +25,7 @@ pub struct Holding {
     /// The name of the task (`web.1`), container or unit.
     pub name: String,
     pub node: NodeId,
-    /// Set if the holder should have a different version by now.
+    /// The reason that the holder's version is outdated, or `None` if it is up to date.
     pub lag: Option<Lag>,
 }
 
@@ -44,16 +44,18 @@ pub enum Lag {
     RestartFailed(String),
 }
 
-/// The node and rotation problems that `status` warns about.
+/// The problems with nodes and secret rotations that `coffer status` warns about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryTroubles {
     pub down_workers: Vec<String>,
-    /// Objects with holders that should have another version by now.
+    /// The secrets and configs for which some task, container or unit still has an outdated
+    /// version.
     pub lagging: Vec<(Class, String)>,
     pub failed_canaries: Vec<(Class, String)>,
-    /// Volumes whose rolling restart stopped.
+    /// The volumes whose rolling restart stopped because of a failure.
     pub failed_restarts: Vec<String>,
-    /// Services with tasks that are not stopping. A removed service is listed by its ID.
+    /// The services with tasks that are taking a long time to stop. A removed service is listed by
+    /// its ID.
     pub slow_to_stop: Vec<String>,
 }
 
@@ -102,7 +104,8 @@ impl State {
         self.secrets().get(id).or_else(|| self.configs().get(id)).map(AsRef::as_ref)
     }
 
-    /// Returns all holders of an object, as their nodes last reported them.
+    /// Returns every task, container and systemd unit that holds a version of an object, according
+    /// to the latest node reports.
     pub fn holdings(&self, object: &Versioned) -> Vec<Holding> {
         let services = self.services_holding(object.id).into_iter();
         let tasks = services.flat_map(|service| self.tasks.of_service(service));
@@ -185,13 +188,13 @@ impl State {
         })
     }
 
-    /// Returns the services that are granted an object.
+    /// Returns the services that have been granted a secret or config.
     pub fn readers_of(&self, object: ObjectId) -> impl Iterator<Item = &Service> {
         self.services_granted(object).map(AsRef::as_ref)
     }
 
-    /// Returns a warning for each of these nodes whose list of holders may be incomplete. `matters`
-    /// selects the volumes to consider.
+    /// Returns a warning for each of these nodes whose report of containers and units may be
+    /// incomplete. Only volumes for which `matters` returns true are considered.
     pub fn holder_blind_spots(
         &self,
         nodes: BTreeSet<NodeId>,

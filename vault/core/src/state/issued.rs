@@ -35,7 +35,7 @@ pub struct Issued {
 pub struct Revoked {
     pub at_secs: u64,
     /// The certificate's original expiry.
-    pub end_secs: u64,
+    pub expiry_secs: u64,
 }
 
 impl Default for Issued {
@@ -79,8 +79,8 @@ impl Issued {
     /// Returns whether a certificate issued at `made_secs` should be among the retained records but
     /// is missing.
     pub fn misses(&self, certificate: Digest, made_secs: u64) -> bool {
-        // External issuers backdate less than managers do, so their certificates look newer than
-        // they are.
+        // Allow some slack, because external issuers backdate certificates less than managers do,
+        // which makes their certificates look newer than they are.
         let slack_secs = if self.is_whole() { 0 } else { DATES_DIFFER_SECS };
         let oldest = self.kept.get_min().map(|(_, oldest)| oldest.at_secs);
         let is_kept = oldest.is_some_and(|oldest| made_secs.saturating_sub(slack_secs) > oldest);
@@ -134,23 +134,24 @@ impl Issued {
             }
             Subject::Authority | Subject::Unread => false,
         };
-        // The node's latest certificate may be older than all retained records.
+        // Also check the certificate in the node's record, because its entry may already have been
+        // dropped from the log of issued certificates.
         let last = CertificateSummary::of(&node.certificate);
         let all = self.kept.values().map(|record| &record.facts).chain([&last]);
         let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > now_secs);
         let taken: Vec<_> =
             concerned.map(|facts| (facts.serial.clone(), facts.not_after_secs)).collect();
-        for (serial, end_secs) in taken {
-            self.revoked.entry(serial).or_insert(Revoked { at_secs: now_secs, end_secs });
+        for (serial, expiry_secs) in taken {
+            self.revoked.entry(serial).or_insert(Revoked { at_secs: now_secs, expiry_secs });
         }
         let is_over =
-            |revoked: &Revoked| revoked.end_secs.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
+            |revoked: &Revoked| revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
         let over = self.revoked.iter().filter(|(_, revoked)| is_over(revoked));
         for serial in over.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
             self.revoked.remove(&serial);
         }
         while self.revoked.len() > REVOKED_KEPT {
-            let first = self.revoked.iter().min_by_key(|(_, revoked)| revoked.end_secs);
+            let first = self.revoked.iter().min_by_key(|(_, revoked)| revoked.expiry_secs);
             let Some(serial) = first.map(|(serial, _)| serial.clone()) else { return };
             self.revoked.remove(&serial);
         }

@@ -1,8 +1,8 @@
 //! Autolock: the active unlock key, and the pending key that may replace it.
 //!
-//! A new key is pending until a second log entry activates it. The first entry can commit after its
-//! caller has given up, in which case no one has seen the key. That entry must therefore never
-//! change how the managers' disks are encrypted.
+//! A new key stays pending until a second log entry activates it. The first entry can commit after
+//! its caller has timed out, in which case no operator has seen the key. The first entry must
+//! therefore never change how the managers' disks are encrypted.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Activates the pending key if it has the given version. Activating the active key is a no-op.
+    /// Activates the pending key if it has the given version. Does nothing if that version is
+    /// already active.
     ///
     /// The log entry carries its own copy of the key, sealed under the current data key. If the
     /// stored pending key were moved into place instead, a concurrent `Reseal` of the previous
@@ -102,7 +103,8 @@ mod tests {
     use crate::state::command::{Action, KeysAction, Resealed};
     use crate::state::tests::{at, create_cluster, sealed};
 
-    /// The active and the pending key, each as its version and the first byte of its nonce.
+    /// The active key and the pending key. Each is represented by its version and the first byte of
+    /// its nonce.
     type Keys = [Option<(u32, u8)>; 2];
 
     const DONE: Outcome = Outcome::Done;
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn resealing_keeps_the_right_unlock_keys() {
+    fn stale_reseal_does_not_overwrite_new_unlock_key() {
         let reseal = |kind, sealed| {
             Action::Keys(KeysAction::Reseal(vec![Resealed { what: SealedAt::Own(kind), sealed }]))
         };

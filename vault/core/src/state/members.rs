@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use crate::id::NodeId;
 use crate::node::{KeyPin, Node};
 
-/// All nodes. Invariant: each key maps to the one node whose record pins it.
+/// All node records. Invariant: each public key maps to the one node whose record lists it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Members {
     records: OrdMap<NodeId, Arc<Node>>,
@@ -21,7 +21,7 @@ impl Members {
         self.records.get(id)
     }
 
-    /// Returns the node whose record pins this key.
+    /// Returns the node whose record lists this public key.
     pub(super) fn with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
         self.keys.get(&pin).and_then(|id| self.records.get(id))
     }

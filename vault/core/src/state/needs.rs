@@ -108,10 +108,10 @@ impl State {
         Some(RequiredRight { id: Some(id), ..RequiredRight::new(verb, class, name) })
     }
 
-    /// Returns the rights required to change these objects' values. A template is a program that
-    /// sees a task's environment and secrets, and can reveal them through whether it fails. Writing
-    /// one therefore requires the same rights as choosing the command of every service that uses
-    /// it.
+    /// Returns the rights required to change the values of these objects. Changing a template needs
+    /// extra rights: a template can read a task's environment and secrets, and can leak them by
+    /// failing conditionally. It therefore requires the same rights as changing the command of
+    /// every service that uses the template.
     fn needs_to_switch(
         &self,
         class: Class,
@@ -142,8 +142,8 @@ impl State {
     }
 
     /// Returns the rights required to change a service. A caller who controls what a service runs
-    /// can read its grants, so `use` is also required on the current grants: running tasks still
-    /// hold them, and a rollback restores them.
+    /// can read the secrets and configs granted to it. `use` is required even on those that the
+    /// change removes, because running tasks still hold them and a rollback restores them.
     fn needs_to_change<'a>(
         &'a self,
         id: ServiceId,
@@ -154,7 +154,7 @@ impl State {
         if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
             let (before, after) = (&known.spec.task.grants, &next.task.grants);
             #[cfg(debug_assertions)]
-            if planted::on(Bug::UseOfNewGrantsAlone) {
+            if planted::on(Bug::UseCheckedOnlyForNewGrants) {
                 let new: Vec<_> =
                     after.iter().filter(|one| !before.contains(one)).cloned().collect();
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
@@ -186,8 +186,8 @@ impl RequiredRight {
     }
 }
 
-/// Returns the most powerful right, `write` on the cluster. It is also required for the cluster's
-/// internal actions, although users never request those.
+/// Returns the most powerful right, `write` on the cluster. The cluster's internal actions also map
+/// to this right, although users never request them.
 fn on_cluster() -> Vec<RequiredRight> {
     vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
 }
@@ -199,15 +199,15 @@ fn on_service(verb: Verb, service: &Service) -> RequiredRight {
     }
 }
 
-/// Returns a requirement for each grant, using the name in the grant. This is safe because a grant
-/// whose object has a different name is invalid.
+/// Returns the right required on each granted secret or config. It is safe to use the name stored
+/// in the grant, because a grant is rejected if that name differs from the object's.
 fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight> {
     grants.iter().map(move |grant| RequiredRight::new(verb, grant.class, grant.name.shared()))
 }
 
-/// Returns the rights required to join networks. A member of a network can claim any name on it and
-/// receive the passwords meant for that name, so network names are treated as service names.
-/// Keeping an existing attachment requires no right.
+/// Returns the rights required to attach a service to networks. A container on a network can claim
+/// any hostname there and receive passwords meant for that host, so network names are authorized
+/// like service names. Keeping an existing attachment requires no right.
 fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
     let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|one| !known.contains(one));

@@ -43,7 +43,7 @@ impl State {
             return Err(Refusal::NodeIsEngine { id });
         }
         if self.nodes.len() >= NODES_MAX {
-            return Err(Refusal::NodesTooMany { max: NODES_MAX });
+            return Err(Refusal::TooManyNodes { max: NODES_MAX });
         }
         if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
             // Wait until the manager token has been rotated. Otherwise a removed manager could
@@ -79,7 +79,7 @@ impl State {
             Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
             Role::Manager => NODES_MAX,
         };
-        if self.nodes.len() >= max { Err(Refusal::NodesTooMany { max }) } else { Ok(()) }
+        if self.nodes.len() >= max { Err(Refusal::TooManyNodes { max }) } else { Ok(()) }
     }
 
     /// Restores the identity of a worker that lost its files. Its old credentials stop working.
@@ -99,8 +99,9 @@ impl State {
         }
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);
-        let Node { pins, certificate, certificate_end_secs, token, level, engine, trust, .. } =
-            node;
+        let Node {
+            pins, certificate, certificate_expiry_secs, token, level, engine, trust, ..
+        } = node;
         let status = NodeStatus::Down;
         self.change_node(
             stamp,
@@ -109,7 +110,7 @@ impl State {
                 status,
                 pins,
                 certificate,
-                certificate_end_secs,
+                certificate_expiry_secs,
                 token,
                 engine,
                 trust,
@@ -129,26 +130,26 @@ impl State {
         until_secs: u64,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let trust = NodeTrust { returns_until_secs: until_secs, ..node.trust };
+        let trust = NodeTrust { rejoin_deadline_secs: until_secs, ..node.trust };
         self.change_node(stamp, Node { trust, ..node });
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
-    /// Detects that the whole cluster was powered off. The sign is a manager that renews an expired
-    /// certificate even though no leader has marked it as down or recorded a status for it since
-    /// the expiry.
+    /// Records that the whole cluster has just come back from being powered off. This is assumed
+    /// when a manager renews an expired certificate even though no leader has marked it as down or
+    /// recorded its status since the certificate expired.
     fn detect_cluster_downtime(&mut self, at: Timestamp, node: &Node) {
         let now_secs = at.secs();
-        let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
+        let last_secs = node.certificate_expiry_secs.max(node.trust.rejoin_deadline_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
         let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
         if node.role == Role::Manager && last_secs < now_secs && !was_missed {
-            let woke_secs = cluster.roots.woke_secs;
-            // The grace period starts with the first manager that returns. Later ones do not extend
-            // it.
-            if may_reenroll(node, woke_secs, now_secs).is_err() {
-                Arc::make_mut(cluster).roots.woke_secs = now_secs;
+            let resumed_at_secs = cluster.roots.resumed_at_secs;
+            // The grace period for expired certificates starts when the first manager comes back.
+            // Managers that come back later do not extend it.
+            if may_reenroll(node, resumed_at_secs, now_secs).is_err() {
+                Arc::make_mut(cluster).roots.resumed_at_secs = now_secs;
             }
         }
     }
@@ -169,7 +170,7 @@ impl State {
         }
         self.refuse_signer(issued.issuer)?;
         let mut pins = match proven {
-            Some(proven) if !node.accepts_key(proven) => return Err(Refusal::KeyEnded { id }),
+            Some(proven) if !node.accepts_key(proven) => return Err(Refusal::KeyRetired { id }),
             // Keep the key in use, and drop any key that was certified earlier but never used.
             Some(proven) => vec![proven],
             // Older log entries do not record which key was used.
@@ -180,24 +181,25 @@ impl State {
         pins.push(issued.pin);
         let surplus = pins.len().saturating_sub(PINS_MAX);
         pins.drain(..surplus);
-        let Issued { certificate, end_secs: certificate_end_secs, request, issuer, .. } = issued;
+        let Issued { certificate, expiry_secs: certificate_expiry_secs, request, issuer, .. } =
+            issued;
         self.record_issued(stamp.at, &certificate);
         let engine = node.engine.as_ref().map(|_| Engine { request });
         let trust = NodeTrust { issuer, asked_secs: None, ..node.trust };
         let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
-        let node = Node { seat, pins, certificate, certificate_end_secs, engine, trust, ..node };
+        let node = Node { seat, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
         self.change_node(stamp, node);
         Ok(Outcome::Done)
     }
 
-    /// Returns whether `proven` is a node's newest key and the node has older keys that can now be
-    /// retired.
+    /// Returns whether the key that a node authenticated with (`proven`) is its newest key, and the
+    /// node still has older keys that can now be retired.
     pub fn has_former_keys(&self, id: NodeId, proven: KeyPin) -> bool {
         let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven);
         self.node(id).is_some_and(is_newest)
     }
 
-    pub(super) fn end_former_keys(
+    pub(super) fn retire_old_keys(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
@@ -262,8 +264,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Confirms the attributes that the operator saw. If the node has since reported different
-    /// ones, those remain unconfirmed.
+    /// Confirms the hostname and labels that the operator reviewed. If the node has since reported
+    /// different values, the new values remain unconfirmed.
     pub(super) fn confirm_node(
         &mut self,
         stamp: &mut Stamp,
@@ -312,13 +314,14 @@ impl State {
         self.nodes.remove(&id);
         self.volume_reports.set(id, VolumeReport::default());
         self.forget_removed(stamp.at.secs());
-        self.removed.insert(id, node.certificate_end_secs);
+        self.removed.insert(id, node.certificate_expiry_secs);
         stamp.event(ObjectKind::Node, EventAction::Remove, id.object(), node.hostname.as_str());
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
-    /// Prunes removed nodes whose certificates expired long ago. Usually there are none.
+    /// Deletes the records of removed nodes whose certificates expired long ago. Most calls find
+    /// nothing to delete.
     fn forget_removed(&mut self, now_secs: u64) {
         let is_over = |end: u64| end.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
         let over = self.removed.iter().filter(|(_, end)| is_over(**end));
@@ -342,8 +345,8 @@ impl State {
             self.change_node(stamp, fenced);
         }
         if let Ok(own) = self.node_or_refuse(left) {
-            // Resetting the seat cancels any pending demotion. The caller registers a new peer key
-            // next.
+            // Reset the node's Raft membership state, which cancels any pending demotion. The
+            // caller then registers a new peer key.
             self.nodes.insert(Node { seat: Seat::default(), ..own });
         }
         self.lose_manager(stamp.index);
@@ -394,7 +397,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns the node whose record pins this key.
+    /// Returns the node whose record lists this public key.
     pub fn node_with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
         self.nodes.with_key(pin)
     }
@@ -428,7 +431,7 @@ impl State {
             [node] => Ok(node),
             several => {
                 let named = several.iter().map(|node| format!("{} ({})", node.id, node.hostname));
-                Err(Refusal::NodesAlike { reference, nodes: named.collect() })
+                Err(Refusal::AmbiguousNode { reference, nodes: named.collect() })
             }
         }
     }
@@ -448,8 +451,13 @@ impl State {
     fn put_node(&mut self, stamp: &mut Stamp, node: Node) {
         let before = self.nodes.get(&node.id);
         let changes = before.and_then(|before| changes_of_node(before, &node));
-        let named = (node.id.object(), node.hostname.as_str());
-        stamp.event_with_changes(ObjectKind::Node, EventAction::Update, named, changes);
+        stamp.event_with_changes(
+            ObjectKind::Node,
+            EventAction::Update,
+            node.id.object(),
+            node.hostname.as_str(),
+            changes,
+        );
         self.nodes.insert(node);
     }
 }

@@ -17,9 +17,9 @@ use crate::node::Role;
 use crate::state::command::{Actor, Refusal};
 use crate::time::Timestamp;
 
-/// The maximum number of notes about individual lines in a plan.
+/// The maximum number of warnings about individual lines of the file that a plan includes.
 const LINE_NOTES_MAX: usize = 20;
-/// The maximum number of bindings listed in a note.
+/// The maximum number of bindings listed in one warning.
 const ROLES_NAMED: usize = 3;
 
 /// The changes that applying a file would make.
@@ -35,7 +35,7 @@ pub struct Plan {
     pub refusal: Option<AccessRefusal>,
 }
 
-/// A fact that is added, removed or given a different expiry.
+/// A change to one line of the policy: a fact is added, removed or given a different expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FactChange {
     /// The old fact, formatted as a line of the file. Either `before` or `after` may be `None`.
@@ -43,8 +43,8 @@ pub struct FactChange {
     pub after: Option<String>,
     /// The fact's line number in the file.
     pub line: Option<usize>,
-    /// Whether the fact is removed or its expiry is brought forward.
-    pub takes_away: bool,
+    /// Whether the change removes the fact or makes it expire sooner.
+    pub reduces_access: bool,
 }
 
 /// A fact that differs between the cluster and the file, with its expiry in the cluster and its
@@ -52,8 +52,8 @@ pub struct FactChange {
 type Difference = (Fact, Option<Timestamp>, Option<Declaration>);
 
 impl State {
-    /// Returns the scope and the sorted lines of a file that describes the policy. An empty scope
-    /// means everything that the caller can see.
+    /// Exports the policy, and returns the file's scope and its sorted lines. An empty scope
+    /// selects everything that the caller can see.
     pub fn export_policy(
         &self,
         rights: &Rights,
@@ -183,9 +183,10 @@ impl State {
         if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
     }
 
-    /// Removes from `facts` the people who only log in through an OIDC provider. Their identities
-    /// are created automatically, so no file can list them all. Deleting such an identity would
-    /// also lift its suspension, because the person could log in again under a new name.
+    /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
+    /// plan does not delete them. They are created automatically, so no file can list them all.
+    /// Deleting one would also lift its suspension, because the person could log in again under a
+    /// new name.
     fn omit_oidc_identities(
         &self,
         facts: &mut BTreeMap<Fact, Timestamp>,
@@ -297,7 +298,7 @@ impl State {
             before: before.map(|until| self.line_of(fact, until)),
             after: said.map(|said| self.line_of(fact, said.until)),
             line: said.map(|said| said.line),
-            takes_away: said.map(|said| said.until) < *before,
+            reduces_access: said.map(|said| said.until) < *before,
         }
     }
 

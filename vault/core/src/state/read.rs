@@ -54,13 +54,13 @@ impl State {
         self.nodes.values()
     }
 
-    /// Returns the requested epoch. New values will be sealed under it once its data key has been
-    /// generated.
+    /// Returns the requested data key epoch. New values will be sealed under this epoch once its
+    /// key has been generated.
     pub fn wanted_epoch(&self) -> Epoch {
         self.wanted_epoch
     }
 
-    /// Returns the oldest epoch that any value may be sealed under.
+    /// Returns the oldest epoch whose data key may still be needed to decrypt a stored value.
     pub fn oldest_epoch(&self) -> Epoch {
         self.oldest_epoch
     }
@@ -71,9 +71,9 @@ impl State {
         (self.epoch, self.key_digest)
     }
 
-    /// Returns the epochs whose data keys are still needed. `made` lists the epochs for which keys
-    /// were generated. Those newer than the current epoch are left out, except for the requested
-    /// epoch of a rotation in progress.
+    /// Returns the epochs whose data keys must be kept, given the epochs for which keys exist
+    /// (`made`). Epochs newer than the current one are left out, except for the target epoch of a
+    /// key rotation that is in progress.
     pub fn epochs_kept(&self, made: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
         let is_next = self.wanted_epoch != self.oldest_epoch;
         let next = is_next.then_some(self.wanted_epoch);
@@ -92,7 +92,7 @@ impl State {
 
     /// Returns the removed nodes, each with the expiry of its last certificate.
     pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        self.removed.iter().map(|(id, end_secs)| (*id, *end_secs))
+        self.removed.iter().map(|(id, expiry_secs)| (*id, *expiry_secs))
     }
 
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {

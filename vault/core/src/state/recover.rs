@@ -9,8 +9,8 @@ use crate::service::task::Task;
 
 impl State {
     /// Returns the state with `node` as its only node. The other nodes are marked as removed and
-    /// must rejoin with new IDs. Services are kept but their tasks are dropped, except that
-    /// finished job tasks stay finished.
+    /// must rejoin with new IDs. Services are kept but their tasks are dropped, except for the
+    /// finished tasks of jobs.
     #[must_use]
     pub fn alone(mut self, node: Node) -> Self {
         let others: Vec<_> = self.nodes.values().cloned().collect();
@@ -18,7 +18,7 @@ impl State {
             if other.id != node.id {
                 self.revoke_certificates(self.clock, other.id, None);
             }
-            self.removed.insert(other.id, other.certificate_end_secs);
+            self.removed.insert(other.id, other.certificate_expiry_secs);
         }
         self.record_issued(self.clock, &node.certificate);
         let meta =

@@ -23,8 +23,8 @@ impl Requests {
         self.answers.get(&id)
     }
 
-    /// Caches an outcome. Evicts the oldest ones if there are too many, or if they refer to too
-    /// many objects.
+    /// Caches a request's outcome. Evicts the oldest outcomes if the cache has too many entries, or
+    /// if its entries refer to too many objects in total.
     pub fn remember(&mut self, id: RequestId, outcome: Outcome, named_max: usize) {
         self.named = self.named.saturating_add(named(&outcome));
         match self.answers.insert(id, outcome) {
@@ -43,7 +43,8 @@ impl Requests {
     }
 }
 
-/// Counts the objects that an outcome refers to. Each takes about 30 bytes.
+/// Counts the objects that an outcome refers to, as a measure of its size. Each object takes about
+/// 30 bytes.
 fn named(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Created(objects) => objects.len(),

@@ -53,13 +53,14 @@ impl StateBuilder {
         self.0.cluster = Some(Arc::new(cluster));
     }
 
-    /// Restores the epochs of a rotation that may be in progress.
+    /// Restores the requested and oldest data key epochs, which differ during a key rotation.
     pub fn epochs(&mut self, wanted: Epoch, oldest: Epoch) {
         self.0.wanted_epoch = wanted.max(self.0.epoch);
         self.0.oldest_epoch = oldest;
     }
 
-    /// Restores the current key's digest, if known, and the pending actions.
+    /// Restores the current data key's digest, if known, and the actions that the leader still has
+    /// to perform.
     pub fn pending_actions(
         &mut self,
         key_digest: Option<KeyDigest>,
@@ -70,8 +71,8 @@ impl StateBuilder {
     }
 
     /// Restores the record of a removed node.
-    pub fn removed_node(&mut self, id: NodeId, end_secs: u64) {
-        self.0.removed.insert(id, end_secs);
+    pub fn removed_node(&mut self, id: NodeId, expiry_secs: u64) {
+        self.0.removed.insert(id, expiry_secs);
     }
 
     /// Restores a secret's driver.
@@ -89,7 +90,7 @@ impl StateBuilder {
         self.0.canary_authors.insert(id, author);
     }
 
-    /// Restores a node's report of its containers and units.
+    /// Restores a node's report of the containers and systemd units that use its volumes.
     pub fn volume_report(&mut self, node: NodeId, report: VolumeReport) {
         self.0.volume_reports.set(node, report);
     }
@@ -139,7 +140,8 @@ impl StateBuilder {
 
     /// Restores a cached outcome. Outcomes must be added oldest first.
     pub fn request(&mut self, id: RequestId, outcome: Outcome) {
-        // No limit is needed, since evicted outcomes are not in the snapshot.
+        // Pass no size limit, because the snapshot contains only outcomes that already fit in the
+        // cache.
         self.0.requests.remember(id, outcome, usize::MAX);
     }
 

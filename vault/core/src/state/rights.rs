@@ -16,7 +16,7 @@ use crate::state::command::{
 };
 use crate::time::Timestamp;
 
-/// The placeholder for services that an error must not name.
+/// The text that replaces a service's name in an error if the caller may not see that service.
 const HIDDEN: &str = "(hidden from you)";
 
 impl Rights {
@@ -56,8 +56,8 @@ impl Rights {
 }
 
 impl State {
-    /// Returns whether a caller counts as root for the whole cluster. The owner of a rootless
-    /// daemon counts as root only while no manager is known to run as root. Otherwise an ordinary
+    /// Returns whether a caller has root privileges over the whole cluster. The owner of a rootless
+    /// daemon has them only while no manager is known to run as root. Otherwise an unprivileged
     /// user could control other people's machines.
     pub fn is_root(&self, caller: Option<Caller>) -> bool {
         let runs_as_root = |node: &Node| !node.machine.os.is_empty() && !node.machine.is_rootless;
@@ -112,16 +112,18 @@ impl State {
         Ok(needs.try_for_each(|need| rights.require(need))?)
     }
 
-    /// Authorizes an entry as it is applied. Returns the rights used to redact its outcome.
+    /// Authorizes a log entry when it is applied. Returns the caller's rights, which are then used
+    /// to redact the outcome.
     pub(super) fn judge_entry(&self, rights: Rights, action: &Action) -> Result<Rights, Refusal> {
         #[cfg(debug_assertions)]
-        if planted::on(Bug::RightsJudgedAtTheDoorAlone) {
+        if planted::on(Bug::RightsNotRecheckedAtApply) {
             return Ok(Rights::root());
         }
         self.judge(&rights, action, self.clock).map(|()| rights)
     }
 
-    /// Returns the audit details of the author of a command that is about to be applied.
+    /// Returns the details about the caller to record in the audit log. Call this before the
+    /// command is applied.
     pub(super) fn attribute(&self, rights: &Rights, action: &Action) -> Option<Attribution> {
         let now = self.clock;
         let detail =
@@ -140,8 +142,8 @@ impl State {
         Attribution::of(rights, binding, detail)
     }
 
-    /// Rejects a root-only action if the caller is not privileged enough. An admin over `*` can
-    /// create a manager, and is therefore treated as root.
+    /// Rejects an action that requires root unless the caller is root or an admin over `*`. Such an
+    /// admin can add a manager, and is therefore as powerful as root.
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
         match self.root_only(action) {
             Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),

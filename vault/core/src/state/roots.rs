@@ -1,5 +1,5 @@
-//! Applies the steps of a root CA rotation. Each step is a compare-and-set on the current
-//! rotation's ID and phase.
+//! Applies the steps of a root CA rotation. A step takes effect only if the rotation ID and phase
+//! that it expects match the current ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ impl State {
         stamp: &mut Stamp,
         step: RotationStep,
     ) -> Result<Outcome, Refusal> {
-        // The leader and the nodes that take part in the rotation watch this index.
+        // Advance the workload index to wake the leader and the nodes that take part in the
+        // rotation.
         self.workload_index = stamp.index;
         // Keep the cluster's version index when the rotation advances automatically, so that an
         // operator's concurrent update does not fail.
@@ -95,8 +96,14 @@ impl State {
         self.refuse_old_keys(begin.key.iter())?;
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
-        let of = (roots.generation, roots.last_used);
-        let begun = Rotation::begin(running, begin.id, of, begin.manner, stamp.at.secs());
+        let begun = Rotation::begin(
+            running,
+            begin.id,
+            roots.generation,
+            roots.last_used,
+            begin.mode,
+            stamp.at.secs(),
+        );
         let rotation = begun.map_err(|error| match error {
             BeginError::Running { .. } => RootRefusal::Running,
             BeginError::Exhausted => RootRefusal::Exhausted,
@@ -144,8 +151,8 @@ impl State {
         Ok(self.ask(stamp, &[id]))
     }
 
-    /// Updates a node's trust state. The version index is kept, so that a node following a rotation
-    /// does not make an operator's update fail.
+    /// Updates a node's trust state. The node's version index is not bumped, so that an operator's
+    /// concurrent update does not fail during a root CA rotation.
     fn set_trust(&mut self, id: NodeId, set: impl FnOnce(NodeTrust) -> NodeTrust) {
         if let Some(node) = self.nodes.get(&id) {
             let trust = set(node.trust);
@@ -153,8 +160,9 @@ impl State {
         }
     }
 
-    /// Records a node's highest acknowledgment for the current rotation. Late, duplicate and
-    /// premature ones have no effect.
+    /// Records the latest phase of the current rotation that a node has acknowledged. A late or
+    /// duplicate acknowledgment has no effect, and one for a phase that has not started is
+    /// rejected.
     fn acknowledge(&mut self, id: NodeId, ack: Ack) -> Result<Outcome, Refusal> {
         let rotation = self.change_of(ack.rotation)?.rotation;
         if Some(ack) > rotation.turn() {
@@ -178,8 +186,8 @@ impl State {
         Ok(())
     }
 
-    /// Keeps the current root and abandons the new one. The new root was already cross-signed, so
-    /// it is denied permanently.
+    /// Keeps the current root CA and abandons the new one. The new root was already cross-signed,
+    /// so it is added to the deny list permanently.
     fn drop_next(&mut self) -> Result<(), Refusal> {
         let cluster = self.cluster_mut()?;
         if let Some(change) = cluster.roots.change.take() {
@@ -235,12 +243,12 @@ impl State {
         if let Some(root) =
             self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())
         {
-            root.is_known_to_former = true;
+            root.is_known_to_former_manager = true;
         }
     }
 
-    /// Requests a data key rotation, after which the discarded root key cannot be decrypted from
-    /// any log, snapshot or file on a manager.
+    /// Requests a data key rotation. Once it completes, the discarded root CA key can no longer be
+    /// decrypted from any log, snapshot or file on a manager.
     fn forget_root_key(&mut self) {
         self.wanted_epoch = self.wanted_epoch.max(Epoch(self.epoch.0.saturating_add(1)));
     }
@@ -296,8 +304,8 @@ impl State {
         let is_over = matches!(outlook.step, rotation::RotationAction::Finish(_));
         if is_over && now_secs < deadline_secs {
             // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
-            // disk can still authenticate. Peer keys cannot change while a manager is down, so in
-            // that case there is no point in waiting for them.
+            // disk can still be used to authenticate. Do not wait for managers' peer keys while a
+            // manager is down, because peer keys cannot be rotated until it is back.
             let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
             let has_old_key = |node: &&Arc<Node>| {
                 (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())

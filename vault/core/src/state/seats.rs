@@ -9,7 +9,8 @@ use crate::node::{Node, Role};
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    /// Returns a node's record as it will be after an operator's request for this role.
+    /// Returns a node's record, updated to reflect an operator's request to give the node this
+    /// role.
     pub(super) fn with_desired_role(
         &self,
         stamp: &Stamp,
@@ -21,8 +22,8 @@ impl State {
             (Role::Worker, _, Role::Manager) if node.engine.is_some() => {
                 return Err(Refusal::NodeIsEngine { id });
             }
-            // As with a node that joins as a manager, its attributes need no confirmation, because
-            // a manager gets every secret anyway.
+            // A promoted node's attributes need no confirmation, because a manager receives every
+            // secret anyway. The same applies to a node that joins as a manager.
             (Role::Worker, _, Role::Manager) => {
                 return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
             }
@@ -34,7 +35,7 @@ impl State {
                 Some(Demotion::Requested)
             }
             (Role::Manager, Some(Demotion::Started), Role::Manager) => {
-                return Err(Refusal::DemotionUnderWay { id });
+                return Err(Refusal::DemotionInProgress { id });
             }
             (Role::Manager, _, Role::Manager) => None,
             (_, demotion, Role::Worker) => demotion,
@@ -61,7 +62,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Makes a node a worker, and schedules the rotation of the keys and tokens that it knew.
+    /// Completes a manager's demotion to worker, and schedules the rotation of the keys and tokens
+    /// that it had access to.
     fn finish_demotion(&mut self, stamp: &mut Stamp, node: Node) {
         self.lose_manager(stamp.index);
         self.tokens.revoke_known(stamp.at, Some(Role::Manager));
@@ -77,7 +79,8 @@ impl State {
         }
     }
 
-    /// Returns each manager's IDs, name, address and seat, for comparison with the Raft membership.
+    /// Returns each manager's node ID, Raft ID, name, address and recorded membership state, so
+    /// that they can be compared with the actual Raft membership.
     pub fn recorded_managers(&self) -> Vec<RecordedManager> {
         let recorded = self.managers().filter_map(|node| {
             let (name, addr) = (node.name().to_owned(), node.addr.clone());

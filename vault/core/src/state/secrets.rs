@@ -20,7 +20,7 @@ use crate::state::command::{
 use crate::state::event::EventAction;
 use crate::state::table::Table;
 
-/// All secrets or all configs, with their memory usage.
+/// The table of either secrets or configs, with a running total of their memory usage.
 #[derive(Clone, Debug)]
 pub struct Values {
     class: Class,
@@ -146,7 +146,7 @@ impl State {
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
             #[cfg(debug_assertions)]
-            let is_taken = is_taken && !planted::on(Bug::NameNotLookedAt);
+            let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
             if is_taken || !names.insert(folded) {
                 let name = object.name.to_string();
                 return Err(Refusal::NameTaken { kind: class.into(), name });
@@ -238,14 +238,15 @@ impl State {
         }
         if object.tags.len() > VERSION_LABELS_MAX {
             let (kind, name) = (class.into(), object.name);
-            return Err(Refusal::LabelsTooMany { kind, name });
+            return Err(Refusal::TooManyLabels { kind, name });
         }
         object.record_moves(before, stamp.index);
         self.drop_old(&mut object);
         Ok(object)
     }
 
-    /// Returns the versions that are granted to services, by number or by label.
+    /// Returns the numbers of the object's versions that service grants refer to, either directly
+    /// or through a version label.
     pub(super) fn pins(&self, object: &Versioned) -> BTreeSet<u32> {
         let grants = self.services_granted(object.id).flat_map(|service| &service.spec.task.grants);
         let grants = grants.filter(|grant| grant.object == object.id);
@@ -286,7 +287,7 @@ impl State {
             let step = self.plan_rollback(class, &object)?;
             object.activate(step.to);
             #[cfg(debug_assertions)]
-            if planted::on(Bug::VersionNumberUsedAgain) {
+            if planted::on(Bug::VersionNumberReused) {
                 object.next = step.to.saturating_add(1);
             }
             changed.push(object);
@@ -310,7 +311,7 @@ impl State {
         let needed = if object.current() == number {
             Some("the current version: activate another version first".to_owned())
         } else if object.canary > 0 && object.pending().is_some_and(|one| one.number == number) {
-            Some("in use by a canary: activate a version first".to_owned())
+            Some("being tested by a canary: roll back to abort the canary first".to_owned())
         } else if self.pins(&object).contains(&number) {
             Some("granted to a service by number or label".to_owned())
         } else {
@@ -372,8 +373,13 @@ impl State {
             });
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
-            let named = (object.id, object.name.shared());
-            stamp.event_with_changes(class.into(), EventAction::Update, named, changes);
+            stamp.event_with_changes(
+                class.into(),
+                EventAction::Update,
+                object.id,
+                object.name.shared(),
+                changes,
+            );
             self.values_mut(class).insert(object);
         }
     }
@@ -397,8 +403,8 @@ impl State {
                 let Some(cluster) = &self.cluster else { return };
                 let mut cluster = Cluster::clone(cluster);
                 let own = match what {
-                    // The root may have been rotated in the meantime, and the new root's key must
-                    // not be overwritten.
+                    // Look up the key by generation. The root CA may have been rotated in the
+                    // meantime, and the new root's key must not be overwritten.
                     SealedAt::Root(generation) => cluster.root_key_mut(generation),
                     SealedAt::Own(Kind::RootKey) | SealedAt::Version(..) => None,
                     SealedAt::Own(kind) => cluster.sealed_mut(kind),

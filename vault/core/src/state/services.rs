@@ -48,7 +48,7 @@ impl State {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
         }
         let (before, older) = (Arc::new(service.spec.clone()), service.previous.clone());
-        let changed = self.changed(stamp, service, *spec, (Cause::Spec, String::new()))?;
+        let changed = self.changed(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
         let is_said_again = changed.spec == *before;
         let (previous, changed_by) = if is_said_again {
@@ -76,9 +76,14 @@ impl State {
         let name = service.spec.name.to_string();
         let back = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         let previous = Some(Arc::new(service.spec.clone()));
-        let cause = (Cause::Rollback, "manually requested rollback".to_owned());
         let changed_by = stamp.author.clone();
-        let changed = self.changed(stamp, service, ServiceSpec::clone(&back), cause)?;
+        let changed = self.changed(
+            stamp,
+            service,
+            ServiceSpec::clone(&back),
+            Cause::Rollback,
+            "manually requested rollback".to_owned(),
+        )?;
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
         self.put_service(
             stamp,
@@ -104,7 +109,8 @@ impl State {
         stamp: &Stamp,
         service: Service,
         spec: ServiceSpec,
-        (cause, message): (Cause, String),
+        cause: Cause,
+        message: String,
     ) -> Result<Service, Refusal> {
         let spec = self.resolve_grants(spec)?;
         let mut known = service.former.clone();
@@ -188,8 +194,13 @@ impl State {
         for grant in &service.spec.task.grants {
             self.granted.insert((grant.object, id));
         }
-        let named = (id.object(), service.spec.name.as_str());
-        stamp.event_with_changes(ObjectKind::Service, action, named, changes);
+        stamp.event_with_changes(
+            ObjectKind::Service,
+            action,
+            id.object(),
+            service.spec.name.as_str(),
+            changes,
+        );
         self.services.insert(id.object(), Arc::new(service));
         self.workload_index = stamp.index;
     }
@@ -281,8 +292,8 @@ impl State {
         self.put_service(stamp, EventAction::Update, turned);
     }
 
-    /// Returns the author of a service's last change if they are not allowed to use a secret or
-    /// config that a rollback would grant again.
+    /// Returns the subject that last changed a service, if that subject is not allowed to use a
+    /// secret or config that a rollback would grant again.
     fn author_without_right(
         &self,
         service: &Service,
@@ -298,8 +309,8 @@ impl State {
             .then_some(author)
     }
 
-    /// Rolls back to the previous spec, at most once. Pauses the update instead if that spec can no
-    /// longer be used.
+    /// Rolls a failed update back to the previous spec. A rollback is never itself rolled back. If
+    /// the previous spec can no longer be used, the update is paused instead.
     fn auto_rollback(
         &self,
         stamp: &Stamp,
@@ -320,10 +331,15 @@ impl State {
             );
             return paused(stamp, service, update, task, &why);
         }
-        let cause = (Cause::Rollback, failure_message(update.word(), "rolled back", task));
-        match self.changed(stamp, service.clone(), ServiceSpec::clone(&back), cause) {
-            // Bump the version index, so that a caller holding the failed spec cannot unknowingly
-            // restore it.
+        match self.changed(
+            stamp,
+            service.clone(),
+            ServiceSpec::clone(&back),
+            Cause::Rollback,
+            failure_message(update.word(), "rolled back", task),
+        ) {
+            // Bump the version index, so that a client that read the failed spec cannot
+            // accidentally restore it with its next update.
             Ok(changed) => {
                 let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
                 Service { meta, previous: None, ..changed }

@@ -1,5 +1,5 @@
-//! Finds tasks that were asked to stop but are still running. A service's grace period can last
-//! days.
+//! Finds tasks that were asked to stop but are still running. This can go on for days if a service
+//! has a long stop grace period.
 
 use std::collections::BTreeSet;
 

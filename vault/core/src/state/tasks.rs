@@ -12,7 +12,8 @@ use crate::service::task::Task;
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
     all: OrdMap<TaskId, Arc<Task>>,
-    /// Ordered by service and slot. Invariant: this and `by_node` each have one entry per task.
+    /// The tasks, ordered by service and slot. Invariant: this index and `by_node` each have one
+    /// entry per task.
     by_service: OrdSet<(ServiceId, u64, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
     /// The number of each service's tasks that hold each version. Invariant: the counts match `all`
@@ -81,7 +82,7 @@ impl Tasks {
         }
     }
 
-    /// Subtracts the versions held by a removed or replaced task record from the counts.
+    /// Decrements the holder count of each version that a removed or replaced task held.
     fn release_held(&mut self, task: &Task) {
         for key in task.held.iter().map(|held| (held.object, held.version, task.service)) {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
@@ -91,7 +92,8 @@ impl Tasks {
         }
     }
 
-    /// Returns the holders of an object, ordered by version and then by service.
+    /// Returns how many tasks of each service hold each version of an object, ordered by version
+    /// and then by service.
     pub(super) fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
         let first = (object, 0, ServiceId::from(ObjectId::LEAST));
         let held = self.held.range(first..).take_while(move |((id, ..), _)| *id == object);

@@ -103,7 +103,7 @@ pub(crate) fn create_cluster() -> Action {
         seat: crate::node::seat::Seat::default(),
         pins: vec![KeyPin([1; 32])],
         certificate: "pem".into(),
-        certificate_end_secs: 2_000_000_000,
+        certificate_expiry_secs: 2_000_000_000,
         token: None,
         machine: Machine::default(),
         confirmed: None,
@@ -366,7 +366,8 @@ fn retried_rotation_returns_its_original_number() {
         ..at(30, rotate(vec![new_version(5, number)]))
     };
     assert_eq!(state.run(3, send(1, 2)), rotated(&[(5, 2)]));
-    // The number is taken. That outcome is not cached, so the request can be resealed and retried.
+    // The version number is already in use. This rejection is not cached, so the value can be
+    // resealed and the request retried.
     assert_eq!(state.run(4, send(2, 2)), Outcome::Refused(Refusal::NumberTaken));
     assert_eq!(state.run(5, send(2, 3)), rotated(&[(5, 3)]));
     assert_eq!(state.run(6, send(1, 4)), rotated(&[(5, 2)]), "sent again");
@@ -484,14 +485,14 @@ fn label_update_with_stale_index_is_rejected() {
     assert_eq!(state.secrets().get(id(5)).unwrap().labels, labels);
 }
 
-/// Lists the cluster's own sealed values, as a key rotation does.
+/// Lists the sealed keys and tokens in the cluster's record, which a key rotation must re-encrypt.
 fn own_values(state: &State) -> Vec<SealedAt> {
     state.cluster().unwrap().own().map(|(what, ..)| what).collect()
 }
 
 // Case 33.
 #[test]
-fn reseal_never_moves_to_an_older_key() {
+fn values_are_never_resealed_under_an_older_key() {
     let mut state = with_secret();
     assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
     let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };

@@ -73,11 +73,12 @@ impl Tokens {
         if self.0.len() < TOKENS_MAX {
             Ok(())
         } else {
-            Err(Refusal::TokensTooMany { max: TOKENS_MAX })
+            Err(Refusal::TooManyTokens { max: TOKENS_MAX })
         }
     }
 
-    /// Revokes all tokens, or those for one role, after a node that may know them has left.
+    /// Revokes all join tokens, or only those for one role. This is used after the departure of a
+    /// node that may have known them.
     pub(super) fn revoke_known(&mut self, now: Timestamp, role: Option<Role>) {
         let is_known = |token: &&Arc<Token>| {
             token.revoked_at.is_none() && role.is_none_or(|role| token.role == role)
@@ -92,9 +93,9 @@ impl Tokens {
     pub(super) fn spend(&mut self, id: TokenId, role: Role, now: Timestamp) -> Result<(), Refusal> {
         let token = self.0.get(&id).filter(|token| token.role == role);
         let token = token.ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
-        let standing = token.status(now);
-        if standing != JoinTokenStatus::Good {
-            return Err(Refusal::TokenWorthless { id, standing });
+        let status = token.status(now);
+        if status != JoinTokenStatus::Valid {
+            return Err(Refusal::TokenInvalid { id, status });
         }
         let uses = token.uses.saturating_add(1);
         self.insert(Token { uses, used_at: Some(now), ..Token::clone(token) });
@@ -128,7 +129,7 @@ impl State {
             role,
             digest,
             created_at: stamp.at,
-            ends_at: ttl_secs.map(|secs| stamp.at.plus(secs.saturating_mul(1_000_000_000))),
+            expires_at: ttl_secs.map(|secs| stamp.at.plus(secs.saturating_mul(1_000_000_000))),
             uses_max,
             uses: 0,
             used_at: None,

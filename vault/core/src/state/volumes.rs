@@ -19,7 +19,8 @@ use crate::state::command::Outcome;
 #[derive(Clone, Debug, Default)]
 pub(super) struct VolumeReports {
     by_node: OrdMap<NodeId, Arc<VolumeReport>>,
-    /// The nodes whose consumers hold a version of each object.
+    /// An index from each secret or config to the nodes on which a container or systemd unit holds
+    /// a version of it.
     holding: OrdSet<(ObjectId, NodeId)>,
 }
 
@@ -34,7 +35,7 @@ impl VolumeReports {
         }
     }
 
-    /// Returns the reports in which a consumer holds a version of the object.
+    /// Returns the node reports in which a container or systemd unit holds a version of the object.
     pub(super) fn holding(
         &self,
         object: ObjectId,
@@ -61,7 +62,7 @@ impl State {
         self.volume_reports().filter_map(|(node, report)| Some((node, report.volume(volume)?)))
     }
 
-    /// Returns the volumes whose consumers the node may restart now.
+    /// Returns the volumes whose containers and systemd units the node may restart now.
     pub fn restart_turns(&self, node: NodeId) -> Vec<String> {
         let uses = self.volume_report(node).into_iter().flat_map(|report| &report.volumes);
         uses.filter(|one| one.restart == Restart::Granted).map(|one| one.volume.clone()).collect()
@@ -103,9 +104,9 @@ impl State {
         Outcome::Done
     }
 
-    /// Returns whether a node may restart a volume's consumers now. It may if it has the newest
-    /// versions, no other running node is restarting them, and no restart with these versions has
-    /// failed on another node.
+    /// Returns whether a node may now restart the containers and systemd units that use a volume.
+    /// This requires that the node has the newest versions, that no other running node is
+    /// restarting them, and that no restart with these versions has failed on another node.
     fn may_restart(&self, node: NodeId, own: &VolumeUse) -> bool {
         let blocks = |(other, theirs): (NodeId, &VolumeUse)| match theirs.restart {
             Restart::Granted => other != node && self.is_ready(other),
@@ -145,7 +146,7 @@ impl State {
         tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node).collect()
     }
 
-    /// Rejects removing a volume that has, or may have, consumers.
+    /// Rejects the removal of a volume that a container or systemd unit uses, or may be using.
     pub fn require_unused(&self, service: &Service) -> Result<(), VolumeInUse> {
         if !service.spec.is_volume() {
             return Ok(());

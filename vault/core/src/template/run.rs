@@ -56,7 +56,7 @@ impl<'a, 'b> Run<'a, 'b> {
         self.work.spend(bytes.saturating_add(STEP))
     }
 
-    /// Charges for comparing a name with `others` other names.
+    /// Deducts the cost of comparing `name` with `others` names from the work budget.
     fn spend_on_name(&mut self, name: &[u8], others: usize) -> Result<(), Fault> {
         self.spend(name.len().saturating_add(1).saturating_mul(others))
     }

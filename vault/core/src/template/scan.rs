@@ -33,8 +33,8 @@ pub(super) enum Kind {
     Close,
 }
 
-/// The maximum number of tokens in a template. A syntax tree uses about a hundred times as much
-/// memory as its tokens.
+/// The maximum number of tokens in a template. It is limited because a syntax tree uses about a
+/// hundred times as much memory as the source text of its tokens.
 const TOKENS_MAX: usize = 65_536;
 
 /// The result of scanning an action.

@@ -196,7 +196,7 @@ fn depth_token_and_work_limits_are_enforced() {
 }
 
 #[test]
-fn long_names_count_as_work() {
+fn long_names_count_toward_the_work_budget() {
     let name = "n".repeat(100_000);
     for text in [
         format!("{{{{${name} := 1}}}}{{{{range 1000}}}}{{{{${name}}}}}{{{{end}}}}"),

@@ -232,7 +232,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     });
     let warnings = answer.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|one| Warning {
         text: line(&one.text),
-        hint: line(&one.cure),
+        hint: line(&one.hint),
         is_urgent: one.urgent,
     });
     Ok(Report {

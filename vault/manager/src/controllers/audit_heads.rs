@@ -59,8 +59,10 @@ async fn has_losses(manager: &Manager, view: View) -> Result<bool, PublishError>
     let losses = |log: Log| {
         log.of(&reports).losses(
             log,
-            (log.of(&known.chains), known.at),
-            (known.keep_secs, manager.now()),
+            log.of(&known.chains),
+            known.at,
+            known.keep_secs,
+            manager.now(),
         )
     };
     Ok(Log::ALL.into_iter().any(|log| !losses(log).is_empty()))

@@ -84,7 +84,7 @@ impl Controller for BackupSchedule {
         let own = manager.node_id();
         if let Some(cluster) = view.state.cluster()
             && let Some(schedule) = &cluster.backups.schedule
-            && let Some(asked) = cluster.backups.asked.filter(|asked| asked.node == own)
+            && let Some(asked) = cluster.backups.pending.filter(|asked| asked.node == own)
             && self.done != Some(asked)
         {
             self.done = Some(asked);
@@ -130,7 +130,7 @@ async fn back_up_and_report(
     let summary = summary.map_err(ToString::to_string);
     loop {
         let waits = manager.consensus().view();
-        let waits = waits.state.cluster().and_then(|cluster| cluster.backups.asked);
+        let waits = waits.state.cluster().and_then(|cluster| cluster.backups.pending);
         let report =
             Action::Cluster(ClusterAction::Backup(BackupChange::Report(asked, summary.clone())));
         if waits != Some(asked) || manager.act(report).await.is_ok() {

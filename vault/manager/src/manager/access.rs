@@ -195,7 +195,11 @@ impl Manager {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
             let action = Action::Cluster(ClusterAction::SetApiRoot(
-                ApiRoot { certificate: certificate.clone(), key, is_known_to_former: false },
+                ApiRoot {
+                    certificate: certificate.clone(),
+                    key,
+                    is_known_to_former_manager: false,
+                },
                 replaces,
             ));
             match self.act_for(context.clone(), action).await {

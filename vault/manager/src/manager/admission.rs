@@ -158,8 +158,8 @@ fn issued(
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
     let pin = KeyPin(*public.digest().bytes());
     cluster.links().into_iter().for_each(|link| certificate.push_str(link));
-    let (end_secs, issuer) = (claim.not_after_secs, cluster.signer().generation);
-    Ok(Issued { pin, certificate, end_secs, role, request: Vec::new(), issuer })
+    let (expiry_secs, issuer) = (claim.not_after_secs, cluster.signer().generation);
+    Ok(Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer })
 }
 
 /// Returns whether a PEM chain belongs to a manager.
@@ -180,7 +180,7 @@ pub(super) async fn issue_externally(
 ) -> Result<Issued, AdmitError> {
     let (cluster_id, node) = (cluster.id.as_str(), node.as_str());
     let wanted = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
-    let certificate = external::sign(&cluster.signer(), own, &wanted, (request, public)).await?;
+    let certificate = external::sign(&cluster.signer(), own, &wanted, request, public).await?;
     Ok(issued(cluster, certificate, role, public)?)
 }
 
@@ -207,9 +207,9 @@ impl Manager {
         if let Some(token) = further.and_then(|id| view.state.tokens().get(id)) {
             // Reject an unusable token early, to keep the request out of the Raft log. The
             // authoritative check happens when the entry is applied, using the entry's timestamp.
-            let standing = token.status(view.state.clock());
-            if standing != JoinTokenStatus::Good {
-                return Err(refuse_token(&Refusal::TokenWorthless { id: token.id, standing }));
+            let status = token.status(view.state.clock());
+            if status != JoinTokenStatus::Valid {
+                return Err(refuse_token(&Refusal::TokenInvalid { id: token.id, status }));
             }
         }
         if returning.is_none() {
@@ -237,7 +237,7 @@ impl Manager {
             seat: Seat::default(),
             pins: vec![issued.pin],
             certificate: issued.certificate,
-            certificate_end_secs: issued.end_secs,
+            certificate_expiry_secs: issued.expiry_secs,
             token: further,
             machine: Machine::default(),
             confirmed: None,
@@ -245,7 +245,7 @@ impl Manager {
             trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
         };
         let admitted = match self.act(Action::Node(NodeAction::Admit(Box::new(node)))).await {
-            Err(CallError::Refused(refusal @ Refusal::TokenWorthless { .. })) => {
+            Err(CallError::Refused(refusal @ Refusal::TokenInvalid { .. })) => {
                 return Err(refuse_token(&refusal));
             }
             // The token was pruned in the meantime.
@@ -272,8 +272,8 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
-        may_reenroll(node, cluster.roots.woke_secs, self.now().secs())?;
-        let is_let_in = self.now().secs() <= node.trust.returns_until_secs;
+        may_reenroll(node, cluster.roots.resumed_at_secs, self.now().secs())?;
+        let is_let_in = self.now().secs() <= node.trust.rejoin_deadline_secs;
         if node.role == Role::Worker && !is_let_in && is_manager_chain(&node.certificate)? {
             return Err(AdmitError::WasManager(id));
         }
@@ -298,7 +298,7 @@ impl Manager {
         // Check the key first. Anyone with the root key can forge a certificate for any node, and
         // must not be able to use up that node's renewal allowance.
         if !node.accepts_key(proven) {
-            return Err(CallError::from(Refusal::KeyEnded { id }).into());
+            return Err(CallError::from(Refusal::KeyRetired { id }).into());
         }
         if !self.renewals.lock().may(id, self.now().secs()) {
             return Err(AdmitError::TooOften);
@@ -318,8 +318,8 @@ impl Manager {
     }
 
     /// Returns the root certificate's expiry in Unix seconds, or 0 if it cannot be parsed.
-    pub fn root_end_secs(&self) -> u64 {
-        coffer_pki::root::end_secs(&self.tls.roots()).unwrap_or(0)
+    pub fn root_expiry_secs(&self) -> u64 {
+        coffer_pki::root::expiry_secs(&self.tls.roots()).unwrap_or(0)
     }
 
     /// Rotates a default join token, which invalidates the old one.
@@ -387,14 +387,14 @@ impl Manager {
         if token.root != RootDigest::of(&cluster.root_certificate) {
             return Err(AdmitError::Token);
         }
-        let standing = |role| Ok(JoinGrant { role, token: None, returning: None });
+        let default_grant = |role| Ok(JoinGrant { role, token: None, returning: None });
         match (is_manager, is_worker, further) {
-            (true, ..) => standing(Role::Manager),
-            (false, true, _) => standing(Role::Worker),
+            (true, ..) => default_grant(Role::Manager),
+            (false, true, _) => default_grant(Role::Worker),
             (false, false, None) => Err(AdmitError::Token),
             (false, false, Some(token)) if token.revoked_at.is_some() => {
-                let (id, standing) = (token.id, JoinTokenStatus::Revoked);
-                Err(refuse_token(&Refusal::TokenWorthless { id, standing }))
+                let (id, status) = (token.id, JoinTokenStatus::Revoked);
+                Err(refuse_token(&Refusal::TokenInvalid { id, status }))
             }
             (false, false, Some(token)) => Ok(JoinGrant {
                 role: token.role,

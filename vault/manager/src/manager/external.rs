@@ -57,7 +57,8 @@ pub(super) async fn sign(
     signer: &Signer<'_>,
     own: Option<&Tls>,
     wanted: &RequestedIdentity<'_>,
-    (request, public): (&[u8], &PublicKey),
+    request: &[u8],
+    public: &PublicKey,
 ) -> Result<String, ExternalError> {
     let take = |answer: &[u8], now_secs| {
         external::parse_response(answer, wanted, public, signer.certificate, now_secs)
@@ -90,7 +91,7 @@ async fn try_urls(
         let asking = async {
             let tls = to_authority(signer.certificate, own)?;
             let (addrs, body) = (https::addrs_of(url).await?, Some(body.to_owned()));
-            let answer = https::send_request((url, &addrs), tls, body, RESPONSE_BYTES_MAX).await?;
+            let answer = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
             Ok(take(answer.body(), clock::now().secs())?)
         };
         match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(CaUrlError::Timeout)) {

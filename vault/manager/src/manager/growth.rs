@@ -69,7 +69,7 @@ impl Manager {
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
         let (counted, under_way) = self.under_way.count(own, &prefixes);
         let all = under_way.get(&None).copied().unwrap_or_default();
-        state.check_capacity(actor, (own, all), self.memory_budget)?;
+        state.check_capacity(actor, own, all, self.memory_budget)?;
         let share = Growth::share(self.memory_budget, self.prefix_share);
         let under_way: Vec<_> =
             under_way.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();

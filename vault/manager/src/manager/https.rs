@@ -38,7 +38,8 @@ pub(super) async fn addrs_of(url: &HttpsUrl) -> Result<Vec<SocketAddr>, HttpsErr
 /// Sends a request to the first address that accepts a connection. It is a POST if there is a JSON
 /// body, and a GET otherwise.
 pub(super) async fn send_request(
-    (url, addrs): (&HttpsUrl, &[SocketAddr]),
+    url: &HttpsUrl,
+    addrs: &[SocketAddr],
     tls: Arc<ClientConfig>,
     json: Option<String>,
     bytes_max: usize,

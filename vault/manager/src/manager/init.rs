@@ -277,7 +277,7 @@ pub(crate) fn own_node(
         seat: Seat::with_key(peer_key),
         pins: vec![issued.pin],
         certificate: issued.certificate,
-        certificate_end_secs: issued.end_secs,
+        certificate_expiry_secs: issued.expiry_secs,
         token: None,
         machine: Machine::default(),
         confirmed: None,

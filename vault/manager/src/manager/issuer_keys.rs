@@ -74,7 +74,8 @@ impl IssuerKeys {
     /// fetched again first, subject to a rate limit.
     pub(super) async fn of(
         &self,
-        (policy, issuer): (&Policy, &Arc<Issuer>),
+        policy: &Policy,
+        issuer: &Arc<Issuer>,
         force_refresh: bool,
     ) -> Option<Arc<KeySet>> {
         if issuer.keys.is_some() {
@@ -161,5 +162,5 @@ async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, 
     let addrs = https::addrs_of(&url).await?;
     addrs.iter().try_for_each(|addr| dialable(addr.ip(), issuer.is_private).map(drop))?;
     let tls = to_issuer(issuer.ca.as_deref())?;
-    Ok(https::send_request((&url, &addrs), tls, None, ISSUER_RESPONSE_BYTES_MAX).await?)
+    Ok(https::send_request(&url, &addrs, tls, None, ISSUER_RESPONSE_BYTES_MAX).await?)
 }

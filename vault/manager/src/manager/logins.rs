@@ -136,7 +136,7 @@ impl Manager {
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
         let verify = async |force_refresh| {
-            let keys = self.issuer_keys.of((policy, issuer), force_refresh).await;
+            let keys = self.issuer_keys.of(policy, issuer, force_refresh).await;
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
             Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, clock::now().secs()))
         };

@@ -211,12 +211,12 @@ impl Manager {
         };
         let seal_context = Cluster::root_seal_context(cluster.id, to);
         let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
-        let manner =
+        let mode =
             if wanted.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
         Ok(Begin {
             id: roots.last_rotation.saturating_add(1),
             to,
-            manner,
+            mode,
             options: Options { grace_secs: ROOT_GRACE_SECS, is_for_all: wanted.is_for_all },
             certificate: new.certificate,
             key,
@@ -265,9 +265,9 @@ impl Manager {
         let Some(body) = body.filter(|_| !own.external.is_empty()) else {
             return Ok(String::new());
         };
-        let cross_sign_externally =
+        let cross_certificate =
             external::cross_sign(&own, self.tls.as_ref(), &body, &new.certificate).await;
-        Ok(cross_sign_externally.unwrap_or_default())
+        Ok(cross_certificate.unwrap_or_default())
     }
 
     /// Sets the external CAs that issue certificates for the current root. With an empty list, the
@@ -301,8 +301,8 @@ impl Manager {
         let (request, public) = request(&own)?;
         let (cluster, node, role) = (cluster.id.as_str(), self.node_id(), Role::Worker);
         let wanted = RequestedIdentity { cluster, node: node.as_str(), role };
-        let request = (request.as_bytes(), &public);
-        external::sign(&signer, Some(self.tls.as_ref()), &wanted, request).await?;
+        external::sign(&signer, Some(self.tls.as_ref()), &wanted, request.as_bytes(), &public)
+            .await?;
         Ok(())
     }
 

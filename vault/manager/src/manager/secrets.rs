@@ -223,7 +223,8 @@ impl Manager {
         context: RequestContext,
         class: Class,
         reference: &str,
-        (number, is_forced): (u32, bool),
+        number: u32,
+        is_forced: bool,
     ) -> Result<Changed, CallError> {
         let id = self.find_value(&context, class, reference).await?;
         let one = DestroyVersion { id, number, is_forced };

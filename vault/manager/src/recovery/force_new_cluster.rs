@@ -117,7 +117,7 @@ async fn make(
     files.write()?;
     let again = Files::read(&state_dir.join(DRAFT), unlock)?;
     let store = store(&files, again, &limits)?;
-    remains.write(store, (before.node, before.raft_id), files.peer.current.pin()).await?;
+    remains.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;
     Ok(found)
 }
 

@@ -245,21 +245,21 @@ fn session_from(identity: &Identity, session: &stored::Session) -> Result<Sessio
 }
 
 fn login_to(login: &Login) -> stored::Login {
-    let way = match login {
-        Login::SshKey(key) => login::Way::SshKey(key.0.to_vec()),
+    let method = match login {
+        Login::SshKey(key) => login::Method::SshKey(key.0.to_vec()),
         Login::User(node, uid) => {
-            login::Way::User(stored::LocalUser { node: node.to_string(), uid: *uid })
+            login::Method::User(stored::LocalUser { node: node.to_string(), uid: *uid })
         }
-        Login::Jwt(login) => login::Way::Jwt(login.to_string()),
+        Login::Jwt(login) => login::Method::Jwt(login.to_string()),
     };
-    stored::Login { way: Some(way) }
+    stored::Login { method: Some(method) }
 }
 
 fn login_from(login: stored::Login) -> Result<Login, CodecError> {
-    Ok(match login.way.ok_or(CodecError::UnknownAction)? {
-        login::Way::SshKey(key) => Login::SshKey(Fingerprint(digest(&key)?)),
-        login::Way::User(user) => Login::User(NodeId::parse(&user.node)?, user.uid),
-        login::Way::Jwt(login) => Login::Jwt(trust::login_from(&login)?),
+    Ok(match login.method.ok_or(CodecError::UnknownAction)? {
+        login::Method::SshKey(key) => Login::SshKey(Fingerprint(digest(&key)?)),
+        login::Method::User(user) => Login::User(NodeId::parse(&user.node)?, user.uid),
+        login::Method::Jwt(login) => Login::Jwt(trust::login_from(&login)?),
     })
 }
 
@@ -267,7 +267,7 @@ pub(super) fn api_root_to(root: &ApiRoot) -> stored::ApiRoot {
     stored::ApiRoot {
         certificate: root.certificate.clone(),
         key: Some(sealed_to(&root.key)),
-        is_known_to_former: root.is_known_to_former,
+        is_known_to_former_manager: root.is_known_to_former_manager,
     }
 }
 
@@ -283,7 +283,7 @@ pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, Co
     Ok(ApiRoot {
         certificate: root.certificate,
         key: sealed_from(root.key)?,
-        is_known_to_former: root.is_known_to_former,
+        is_known_to_former_manager: root.is_known_to_former_manager,
     })
 }
 

@@ -21,33 +21,33 @@ fn schedule_from(schedule: stored::BackupSchedule) -> Result<Schedule, CodecErro
     schedule.parse().map_err(|_| CodecError::Range { field: "backup schedule" })
 }
 
-fn asked_to(asked: PendingBackup) -> stored::BackupAsked {
-    stored::BackupAsked { node: asked.node.to_string(), at: asked.at.nanos() }
+fn pending_to(pending: PendingBackup) -> stored::PendingBackup {
+    stored::PendingBackup { node: pending.node.to_string(), at: pending.at.nanos() }
 }
 
-fn asked_from(asked: stored::BackupAsked) -> Result<PendingBackup, CodecError> {
-    Ok(PendingBackup { node: NodeId::parse(&asked.node)?, at: Timestamp::from_nanos(asked.at) })
+fn pending_from(pending: stored::PendingBackup) -> Result<PendingBackup, CodecError> {
+    Ok(PendingBackup { node: NodeId::parse(&pending.node)?, at: Timestamp::from_nanos(pending.at) })
 }
 
-fn made_to(made: CompletedBackup) -> stored::BackupMade {
-    let CompletedBackup { node, at, index, bytes } = made;
-    stored::BackupMade { node: node.to_string(), at: at.nanos(), index, bytes }
+fn completed_to(completed: CompletedBackup) -> stored::CompletedBackup {
+    let CompletedBackup { node, at, index, bytes } = completed;
+    stored::CompletedBackup { node: node.to_string(), at: at.nanos(), index, bytes }
 }
 
-fn made_from(made: stored::BackupMade) -> Result<CompletedBackup, CodecError> {
-    let (node, at) = (NodeId::parse(&made.node)?, Timestamp::from_nanos(made.at));
-    Ok(CompletedBackup { node, at, index: made.index, bytes: made.bytes })
+fn completed_from(completed: stored::CompletedBackup) -> Result<CompletedBackup, CodecError> {
+    let (node, at) = (NodeId::parse(&completed.node)?, Timestamp::from_nanos(completed.at));
+    Ok(CompletedBackup { node, at, index: completed.index, bytes: completed.bytes })
 }
 
 fn failed_to(failed: &FailedBackup) -> stored::BackupFailed {
-    let FailedBackup { node, at, reason, in_a_row } = failed.clone();
-    stored::BackupFailed { node: node.to_string(), at: at.nanos(), reason, in_a_row }
+    let FailedBackup { node, at, reason, consecutive } = failed.clone();
+    stored::BackupFailed { node: node.to_string(), at: at.nanos(), reason, consecutive }
 }
 
 fn failed_from(failed: stored::BackupFailed) -> Result<FailedBackup, CodecError> {
-    let stored::BackupFailed { node, at, reason, in_a_row } = failed;
+    let stored::BackupFailed { node, at, reason, consecutive } = failed;
     let (node, at) = (NodeId::parse(&node)?, Timestamp::from_nanos(at));
-    Ok(FailedBackup { node, at, reason, in_a_row })
+    Ok(FailedBackup { node, at, reason, consecutive })
 }
 
 /// Encodes the backup state. Returns `None` if backups were never configured or requested, so that
@@ -56,8 +56,8 @@ pub(super) fn backups_to(backups: &Backups) -> Option<stored::Backups> {
     (*backups != Backups::default()).then(|| stored::Backups {
         schedule: backups.schedule.as_ref().map(schedule_to),
         set_at: backups.set_at.nanos(),
-        asked: backups.asked.map(asked_to),
-        made: backups.made.map(made_to),
+        pending: backups.pending.map(pending_to),
+        completed: backups.completed.map(completed_to),
         failed: backups.failed.as_ref().map(failed_to),
     })
 }
@@ -66,8 +66,8 @@ pub(super) fn backups_from(backups: stored::Backups) -> Result<Backups, CodecErr
     Ok(Backups {
         schedule: backups.schedule.map(schedule_from).transpose()?,
         set_at: Timestamp::from_nanos(backups.set_at),
-        asked: backups.asked.map(asked_from).transpose()?,
-        made: backups.made.map(made_from).transpose()?,
+        pending: backups.pending.map(pending_from).transpose()?,
+        completed: backups.completed.map(completed_from).transpose()?,
         failed: backups.failed.map(failed_from).transpose()?,
     })
 }
@@ -77,18 +77,22 @@ pub(super) fn step_to(step: &BackupChange) -> Stored {
         BackupChange::Set(schedule) => {
             Stored::SetBackups(stored::SetBackups { schedule: schedule.as_ref().map(schedule_to) })
         }
-        BackupChange::Request(node) => Stored::AskBackup(node.to_string()),
-        BackupChange::Report(asked, outcome) => {
+        BackupChange::Request(node) => Stored::RequestBackup(node.to_string()),
+        BackupChange::Report(pending, outcome) => {
             use stored::report_backup::Outcome;
             let outcome = match outcome {
                 Ok((index, bytes)) => {
                     let (index, bytes) = (*index, *bytes);
-                    Outcome::Made(stored::BackupMade { index, bytes, ..Default::default() })
+                    Outcome::Completed(stored::CompletedBackup {
+                        index,
+                        bytes,
+                        ..Default::default()
+                    })
                 }
                 Err(reason) => Outcome::Failed(reason.clone()),
             };
-            let (asked, outcome) = (Some(asked_to(*asked)), Some(outcome));
-            Stored::ReportBackup(stored::ReportBackup { asked, outcome })
+            let (pending, outcome) = (Some(pending_to(*pending)), Some(outcome));
+            Stored::ReportBackup(stored::ReportBackup { pending, outcome })
         }
     }
 }
@@ -103,11 +107,11 @@ pub(super) fn ask_from(node: &str) -> Result<BackupChange, CodecError> {
 
 pub(crate) fn report_from(report: stored::ReportBackup) -> Result<BackupChange, CodecError> {
     use stored::report_backup::Outcome;
-    let asked = report.asked.ok_or(CodecError::Missing { field: "backup request" })?;
+    let pending = report.pending.ok_or(CodecError::Missing { field: "backup request" })?;
     let outcome = match report.outcome {
-        Some(Outcome::Made(made)) => Ok((made.index, made.bytes)),
+        Some(Outcome::Completed(completed)) => Ok((completed.index, completed.bytes)),
         Some(Outcome::Failed(reason)) => Err(reason),
         None => return Err(CodecError::Missing { field: "backup outcome" }),
     };
-    Ok(BackupChange::Report(asked_from(asked)?, outcome))
+    Ok(BackupChange::Report(pending_from(pending)?, outcome))
 }

@@ -168,12 +168,14 @@ fn node_action_to(action: &NodeAction) -> Stored {
     match action {
         NodeAction::Admit(node) => Stored::AdmitNode(node_to(node)),
         NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
-        NodeAction::EndFormerKeys(id, pin) => Stored::EndFormerKeys(node::proven_to(*id, *pin)),
-        NodeAction::DescribeManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
+        NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::proven_to(*id, *pin)),
+        NodeAction::DescribeManager(id, place) => {
+            Stored::DescribeManager(node::place_to(*id, place))
+        }
         NodeAction::Describe(id, said) => Stored::DescribeNode(node::description_to(*id, said)),
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
-            Stored::LetReturn(node::return_to(*id, *until_secs))
+            Stored::AllowRejoin(node::return_to(*id, *until_secs))
         }
         NodeAction::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
         NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
@@ -204,7 +206,7 @@ fn cluster_action_to(action: &ClusterAction) -> Stored {
             node: Some(node_to(&first.node)),
         }),
         ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
-        ClusterAction::ForceNewCluster(id) => Stored::StandAlone(id.to_string()),
+        ClusterAction::ForceNewCluster(id) => Stored::ForceNewCluster(id.to_string()),
         ClusterAction::RotateToken(role, sealed) => {
             Stored::RotateToken(node::token_to(*role, sealed))
         }
@@ -349,11 +351,11 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(node_from(node)?))),
         Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
-        Stored::EndFormerKeys(proven) => node::proven_from(&proven)?,
-        Stored::PlaceManager(place) => node::place_from(place)?,
+        Stored::RetireOldKeys(proven) => node::proven_from(&proven)?,
+        Stored::DescribeManager(place) => node::place_from(place)?,
         Stored::DescribeNode(said) => node::description_from(said)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
-        Stored::LetReturn(one) => {
+        Stored::AllowRejoin(one) => {
             Action::Node(NodeAction::Reenroll(NodeId::parse(&one.id)?, one.until_secs))
         }
         Stored::ChangeSeat(change) => seat::change_from(change)?,
@@ -362,7 +364,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::RemoveNode(one) => {
             Action::Node(NodeAction::Remove(NodeId::parse(&one.id)?, one.force))
         }
-        Stored::StandAlone(id) => {
+        Stored::ForceNewCluster(id) => {
             Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
         }
         Stored::ReportNodes(reports) => {
@@ -391,7 +393,9 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
         Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
         Stored::SetBackups(set) => Action::Cluster(ClusterAction::Backup(backup::set_from(set)?)),
-        Stored::AskBackup(node) => Action::Cluster(ClusterAction::Backup(backup::ask_from(&node)?)),
+        Stored::RequestBackup(node) => {
+            Action::Cluster(ClusterAction::Backup(backup::ask_from(&node)?))
+        }
         Stored::ReportBackup(report) => {
             Action::Cluster(ClusterAction::Backup(backup::report_from(report)?))
         }

@@ -133,7 +133,7 @@ pub(super) fn node_to(node: &Node) -> stored::Node {
         seat: seat::seat_to(node.seat),
         pins: node.pins.iter().map(|pin| pin.0.to_vec()).collect(),
         certificate: node.certificate.clone(),
-        certificate_end_secs: node.certificate_end_secs,
+        certificate_expiry_secs: node.certificate_expiry_secs,
         level: level_to(node.level),
         token: node.token.map_or_else(String::new, |token| token.to_string()),
         machine: machine_to(&node.machine),
@@ -163,7 +163,7 @@ pub(super) fn node_from(node: stored::Node) -> Result<Node, CodecError> {
         seat: seat::seat_from(node.seat)?,
         pins: pins.collect::<Result<_, _>>()?,
         certificate: node.certificate,
-        certificate_end_secs: node.certificate_end_secs,
+        certificate_expiry_secs: node.certificate_expiry_secs,
         level: advertised(node.level),
         token,
         machine: machine_from(node.machine)?,
@@ -178,7 +178,7 @@ pub(super) fn renewal_to(id: NodeId, issued: &Issued, proven: Option<KeyPin>) ->
         id: id.to_string(),
         pin: issued.pin.0.to_vec(),
         certificate: issued.certificate.clone(),
-        end_secs: issued.end_secs,
+        expiry_secs: issued.expiry_secs,
         role: role_to(issued.role),
         proven: proven.map_or_else(Vec::new, |KeyPin(pin)| pin.to_vec()),
         request: issued.request.clone(),
@@ -190,7 +190,7 @@ pub(super) fn renewal_from(renewal: stored::RenewNode) -> Result<Action, CodecEr
     let issued = Issued {
         pin: pin_from(&renewal.pin)?,
         certificate: renewal.certificate,
-        end_secs: renewal.end_secs,
+        expiry_secs: renewal.expiry_secs,
         role: role_from(renewal.role)?,
         request: renewal.request,
         issuer: root::generation_from(renewal.issuer),
@@ -199,26 +199,26 @@ pub(super) fn renewal_from(renewal: stored::RenewNode) -> Result<Action, CodecEr
     Ok(Action::Node(NodeAction::Renew(NodeId::parse(&renewal.id)?, issued, proven)))
 }
 
-pub(super) fn proven_to(id: NodeId, KeyPin(pin): KeyPin) -> stored::EndFormerKeys {
-    stored::EndFormerKeys { id: id.to_string(), pin: pin.to_vec() }
+pub(super) fn proven_to(id: NodeId, KeyPin(pin): KeyPin) -> stored::RetireOldKeys {
+    stored::RetireOldKeys { id: id.to_string(), pin: pin.to_vec() }
 }
 
-pub(super) fn proven_from(proven: &stored::EndFormerKeys) -> Result<Action, CodecError> {
-    Ok(Action::Node(NodeAction::EndFormerKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
+pub(super) fn proven_from(proven: &stored::RetireOldKeys) -> Result<Action, CodecError> {
+    Ok(Action::Node(NodeAction::RetireOldKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
 }
 
-pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::PlaceManager {
+pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::DescribeManager {
     let ManagerDescription { addr, hostname, engine_version, level, machine } = place.clone();
     let (level, machine) = (level_to(level), machine.as_ref().and_then(machine_to));
-    stored::PlaceManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
+    stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
 
-pub(super) fn return_to(id: NodeId, until_secs: u64) -> stored::LetReturn {
-    stored::LetReturn { id: id.to_string(), until_secs }
+pub(super) fn return_to(id: NodeId, until_secs: u64) -> stored::AllowRejoin {
+    stored::AllowRejoin { id: id.to_string(), until_secs }
 }
 
-pub(super) fn place_from(place: stored::PlaceManager) -> Result<Action, CodecError> {
-    let stored::PlaceManager { id, addr, hostname, engine_version, level, machine } = place;
+pub(super) fn place_from(place: stored::DescribeManager) -> Result<Action, CodecError> {
+    let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } = place;
     let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
     let level = advertised(level);
     let place = ManagerDescription { addr, hostname, engine_version, level, machine };

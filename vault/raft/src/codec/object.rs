@@ -38,8 +38,8 @@ use super::{
 pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let cluster = state.cluster().map(|cluster| Record::Cluster(cluster_to(cluster)));
     let nodes = state.nodes().map(|node| Record::Node(node_to(node)));
-    let removed = state.removed_nodes().map(|(id, end_secs)| {
-        Record::RemovedNode(stored::RemovedNode { id: id.to_string(), end_secs })
+    let removed = state.removed_nodes().map(|(id, expiry_secs)| {
+        Record::RemovedNode(stored::RemovedNode { id: id.to_string(), expiry_secs })
     });
     let tokens = state.tokens().iter().map(|token| Record::Token(token::token_to(token)));
     let issued = state
@@ -47,8 +47,8 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         .kept()
         .map(|record| Record::Issued(stored::Issued { record: record.encode() }));
     let revoked = state.issued().revoked().map(|(serial, revoked)| {
-        let Revoked { at_secs, end_secs } = revoked;
-        Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, end_secs })
+        let Revoked { at_secs, expiry_secs } = revoked;
+        Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, expiry_secs })
     });
     let of = |class| {
         let objects = state.of_class(class).iter();
@@ -109,7 +109,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Cluster(cluster) => state.cluster(cluster_from(cluster)?),
         Record::Node(node) => state.node(node_from(node)?),
         Record::RemovedNode(node) => {
-            state.removed_node(NodeId::parse(&node.id)?, node.end_secs);
+            state.removed_node(NodeId::parse(&node.id)?, node.expiry_secs);
         }
         Record::Token(token) => state.token(token::token_from(token)?),
         Record::Issued(issued) => {
@@ -117,8 +117,8 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.issued(record.ok_or(CodecError::Range { field: "issued" })?);
         }
         Record::Revoked(revoked) => {
-            let stored::Revoked { serial, at_secs, end_secs } = revoked;
-            state.revoked(serial, Revoked { at_secs, end_secs });
+            let stored::Revoked { serial, at_secs, expiry_secs } = revoked;
+            state.revoked(serial, Revoked { at_secs, expiry_secs });
         }
         Record::Value(value) => {
             let class = class_from(value.class)?;

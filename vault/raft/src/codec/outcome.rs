@@ -90,9 +90,9 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::Ambiguous { kind, reference, matches } => {
             StoredRefusal::Ambiguous(object_to(*kind, reference, *matches))
         }
-        Refusal::NodesAlike { reference, nodes } => {
+        Refusal::AmbiguousNode { reference, nodes } => {
             let (reference, nodes) = (reference.clone(), nodes.clone());
-            StoredRefusal::NodesAlike(stored::NodesAlike { reference, nodes })
+            StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes })
         }
         Refusal::RootOnly { what } => StoredRefusal::RootOnly(what.clone()),
         Refusal::InUse { kind, name, services } => StoredRefusal::InUse(stored::InUse {
@@ -118,25 +118,25 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             let (number, others, holders) = (*number, *others, holders_to(holders));
             StoredRefusal::VersionHeld(stored::HeldRefusal { kind, name, number, holders, others })
         }
-        Refusal::LabelsTooMany { kind, name } => {
-            StoredRefusal::LabelsTooMany(named_to(*kind, name))
+        Refusal::TooManyLabels { kind, name } => {
+            StoredRefusal::TooManyLabels(named_to(*kind, name))
         }
         Refusal::NamedTwice { kind, name } => StoredRefusal::NamedTwice(named_to(*kind, name)),
         Refusal::LastManager => StoredRefusal::LastManager(stored::Blank {}),
         Refusal::NodeIsManager { id } => StoredRefusal::NodeIsManager(id.to_string()),
         Refusal::NodeIsNotDown { id } => StoredRefusal::NodeIsNotDown(id.to_string()),
-        Refusal::NodesTooMany { max } => StoredRefusal::NodesTooMany(size_to(*max)),
-        Refusal::DemotionUnderWay { id } => StoredRefusal::DemotionUnderWay(id.to_string()),
+        Refusal::TooManyNodes { max } => StoredRefusal::TooManyNodes(size_to(*max)),
+        Refusal::DemotionInProgress { id } => StoredRefusal::DemotionInProgress(id.to_string()),
         Refusal::QuorumLoss => StoredRefusal::QuorumLoss(stored::Blank {}),
         Refusal::NoLabel { key } => StoredRefusal::NoLabel(key.clone()),
         Refusal::RoleChanged { id } => StoredRefusal::RoleChanged(id.to_string()),
         Refusal::KeyTaken => StoredRefusal::KeyTaken(stored::Blank {}),
-        Refusal::TokenWorthless { id, standing } => {
-            StoredRefusal::TokenWorthless(token::refusal_to(*id, *standing))
+        Refusal::TokenInvalid { id, status } => {
+            StoredRefusal::TokenInvalid(token::refusal_to(*id, *status))
         }
-        Refusal::TokensTooMany { max } => StoredRefusal::TokensTooMany(size_to(*max)),
+        Refusal::TooManyTokens { max } => StoredRefusal::TooManyTokens(size_to(*max)),
         Refusal::NodeIsEngine { id } => StoredRefusal::NodeIsEngine(id.to_string()),
-        Refusal::KeyEnded { id } => StoredRefusal::KeyEnded(id.to_string()),
+        Refusal::KeyRetired { id } => StoredRefusal::KeyRetired(id.to_string()),
         Refusal::Root(refusal) => StoredRefusal::Root(root::refusal_to(*refusal)),
         Refusal::Access(refusal) => StoredRefusal::Access(access::refusal_to(refusal)),
     };
@@ -184,9 +184,9 @@ fn needed_from(one: stored::VersionRefusal) -> Result<Refusal, CodecError> {
     })
 }
 
-fn alike_from(one: stored::NodesAlike) -> Refusal {
-    let stored::NodesAlike { reference, nodes } = one;
-    Refusal::NodesAlike { reference, nodes }
+fn alike_from(one: stored::AmbiguousNode) -> Refusal {
+    let stored::AmbiguousNode { reference, nodes } = one;
+    Refusal::AmbiguousNode { reference, nodes }
 }
 
 fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
@@ -211,7 +211,7 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             reference: object.text,
             matches: size_from("matches", object.matches)?,
         },
-        StoredRefusal::NodesAlike(one) => alike_from(one),
+        StoredRefusal::AmbiguousNode(one) => alike_from(one),
         StoredRefusal::RootOnly(what) => Refusal::RootOnly { what },
         StoredRefusal::InUse(used) => Refusal::InUse {
             kind: kind_from(used.kind)?,
@@ -234,8 +234,8 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         }
         StoredRefusal::VersionNeeded(one) => needed_from(one)?,
         StoredRefusal::VersionHeld(held) => held_from(held)?,
-        StoredRefusal::LabelsTooMany(one) => {
-            Refusal::LabelsTooMany { kind: kind_from(one.kind)?, name: name(&one.name)? }
+        StoredRefusal::TooManyLabels(one) => {
+            Refusal::TooManyLabels { kind: kind_from(one.kind)?, name: name(&one.name)? }
         }
         StoredRefusal::NamedTwice(one) => {
             Refusal::NamedTwice { kind: kind_from(one.kind)?, name: name(&one.name)? }
@@ -243,19 +243,19 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::LastManager(_) => Refusal::LastManager,
         StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: node(&id)? },
         StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: node(&id)? },
-        StoredRefusal::NodesTooMany(max) => Refusal::NodesTooMany { max: size_from("nodes", max)? },
-        StoredRefusal::DemotionUnderWay(id) => Refusal::DemotionUnderWay { id: node(&id)? },
+        StoredRefusal::TooManyNodes(max) => Refusal::TooManyNodes { max: size_from("nodes", max)? },
+        StoredRefusal::DemotionInProgress(id) => Refusal::DemotionInProgress { id: node(&id)? },
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
         StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: node(&id)? },
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
-        StoredRefusal::TokenWorthless(one) => Refusal::TokenWorthless {
+        StoredRefusal::TokenInvalid(one) => Refusal::TokenInvalid {
             id: TokenId::parse(&one.id)?,
-            standing: token::token_status_from(one.standing)?,
+            status: token::token_status_from(one.status)?,
         },
-        StoredRefusal::TokensTooMany(n) => Refusal::TokensTooMany { max: size_from("tokens", n)? },
+        StoredRefusal::TooManyTokens(n) => Refusal::TooManyTokens { max: size_from("tokens", n)? },
         StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: node(&id)? },
-        StoredRefusal::KeyEnded(id) => Refusal::KeyEnded { id: node(&id)? },
+        StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: node(&id)? },
         StoredRefusal::Root(number) => root::refusal_from(number)?,
         StoredRefusal::Access(refusal) => access::refusal_from(refusal)?.into(),
     })

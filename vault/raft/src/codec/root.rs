@@ -86,7 +86,7 @@ fn ack_from(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
 /// Encodes a node's root CA trust state. Returns `None` if all its fields have their default
 /// values.
 pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
-    let NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs } = trust;
+    let NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs } = trust;
     let ack = ack.map(ack_to);
     let issuer = generation_to(issuer);
     (trust != NodeTrust::default()).then_some(stored::NodeTrust {
@@ -94,23 +94,23 @@ pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
         asked_secs,
         ack,
         heard_secs,
-        returns_until_secs,
+        rejoin_deadline_secs,
     })
 }
 
 pub(super) fn trust_from(trust: stored::NodeTrust) -> NodeTrust {
-    let stored::NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs } = trust;
+    let stored::NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs } = trust;
     let (issuer, ack) = (generation_from(issuer), ack.map(ack_from));
-    NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs }
+    NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs }
 }
 
 fn change_to(change: &Change) -> stored::RootChange {
-    let Rotation { id, from, to, manner, phase, since_secs } = change.rotation;
+    let Rotation { id, from, to, mode, phase, since_secs } = change.rotation;
     stored::RootChange {
         id,
         from: from.0,
         to: to.0,
-        manner: number(&MODES, manner),
+        mode: number(&MODES, mode),
         phase: number(&PHASES, phase),
         since_secs,
         grace_secs: change.options.grace_secs,
@@ -129,7 +129,7 @@ fn change_from(change: stored::RootChange) -> Result<Change, CodecError> {
         id: change.id,
         from: Generation(change.from),
         to: Generation(change.to),
-        manner: numbered("manner", &MODES, change.manner)?,
+        mode: numbered("mode", &MODES, change.mode)?,
         phase: numbered("phase", &PHASES, change.phase)?,
         since_secs: change.since_secs,
     };
@@ -157,7 +157,7 @@ pub(super) fn roots_to(roots: &Roots) -> Option<stored::Roots> {
         links: roots.links.clone(),
         denied: roots.denied.iter().map(|pin| pin.0.to_vec()).collect(),
         lifetime_secs: roots.lifetime_secs,
-        woke_secs: roots.woke_secs,
+        resumed_at_secs: roots.resumed_at_secs,
         external: external_to(&roots.external),
     })
 }
@@ -172,7 +172,7 @@ pub(super) fn roots_from(roots: stored::Roots) -> Result<Roots, CodecError> {
         links: roots.links,
         denied: denied.collect::<Result<_, _>>()?,
         lifetime_secs: roots.lifetime_secs,
-        woke_secs: roots.woke_secs,
+        resumed_at_secs: roots.resumed_at_secs,
         external: external_from(&roots.external)?,
     })
 }
@@ -181,7 +181,7 @@ fn begin_to(begin: &Begin) -> stored::BeginRoot {
     stored::BeginRoot {
         id: begin.id,
         to: begin.to.0,
-        manner: number(&MODES, begin.manner),
+        mode: number(&MODES, begin.mode),
         grace_secs: begin.options.grace_secs,
         for_all: begin.options.is_for_all,
         certificate: begin.certificate.clone(),
@@ -199,7 +199,7 @@ pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecE
         Stored::Enter(enter) => {
             Ok(RotationStep::Enter(enter.id, numbered("phase", &PHASES, enter.phase)?))
         }
-        Stored::Ask(ask) => ask_from(&ask),
+        Stored::RequestRenewal(ask) => ask_from(&ask),
         Stored::Acknowledge(said) => acknowledge_from(said),
         Stored::Abort(id) => Ok(RotationStep::Abort(id)),
         Stored::Finish(finish) => finish_from(finish),
@@ -212,7 +212,7 @@ fn begin_from(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
     Ok(RotationStep::Begin(Box::new(Begin {
         id: begin.id,
         to: Generation(begin.to),
-        manner: numbered("manner", &MODES, begin.manner)?,
+        mode: numbered("mode", &MODES, begin.mode)?,
         options: Options { grace_secs: begin.grace_secs, is_for_all: begin.for_all },
         certificate: begin.certificate,
         key: key_from(begin.key, &external)?,
@@ -232,7 +232,7 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
         }
         RotationStep::RequestRenewal(id, nodes) => {
             let nodes = nodes.iter().map(NodeId::to_string).collect();
-            Stored::Ask(stored::AskRoot { id: *id, nodes })
+            Stored::RequestRenewal(stored::RequestRootRenewal { id: *id, nodes })
         }
         RotationStep::Acknowledge(node, ack) => {
             let (node, ack) = (node.to_string(), Some(ack_to(*ack)));
@@ -252,7 +252,7 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
     stored::RootStep { step: Some(step) }
 }
 
-fn ask_from(ask: &stored::AskRoot) -> Result<RotationStep, CodecError> {
+fn ask_from(ask: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
     let nodes: Result<_, _> = ask.nodes.iter().map(|id| NodeId::parse(id)).collect();
     Ok(RotationStep::RequestRenewal(ask.id, nodes?))
 }

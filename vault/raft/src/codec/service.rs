@@ -118,7 +118,7 @@ pub(super) fn turn_to(
     service: ServiceId,
     since: u64,
     turn: UpdateTransition,
-) -> stored::TurnUpdate {
+) -> stored::UpdateTransition {
     let (turn, task) = match turn {
         UpdateTransition::Begin => (0, None),
         UpdateTransition::Finish => (1, None),
@@ -126,10 +126,10 @@ pub(super) fn turn_to(
         UpdateTransition::RollBack(task) => (3, Some(task)),
     };
     let task = task.map_or_else(String::new, |task| task.to_string());
-    stored::TurnUpdate { service: service.to_string(), since, turn, task }
+    stored::UpdateTransition { service: service.to_string(), since, turn, task }
 }
 
-pub(super) fn turn_from(turn: stored::TurnUpdate) -> Result<TaskChange, CodecError> {
+pub(super) fn turn_from(turn: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
     let service = ServiceId::parse(&turn.service)?;
     let taken = match turn.turn {
         0 => UpdateTransition::Begin,

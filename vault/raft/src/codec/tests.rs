@@ -103,7 +103,7 @@ pub(crate) fn create_cluster() -> CreateCluster {
             seat: Seat::default(),
             pins: Vec::new(),
             certificate: String::new(),
-            certificate_end_secs: 0,
+            certificate_expiry_secs: 0,
             token: None,
             machine: Machine::default(),
             confirmed: None,
@@ -274,7 +274,7 @@ fn whole_node() -> Node {
         raft_id: Some(9),
         pins: vec![KeyPin([5; 32]), KeyPin([6; 32])],
         certificate: "pem".into(),
-        certificate_end_secs: 2_000_000_000,
+        certificate_expiry_secs: 2_000_000_000,
         level: Level(1),
         ..create_cluster().node
     }
@@ -286,8 +286,8 @@ fn node_by_token() -> Node {
 
 fn issued() -> Issued {
     let (pin, certificate) = (KeyPin([7; 32]), "pem".into());
-    let (end_secs, role) = (2_000_000_000, Role::Worker);
-    Issued { pin, certificate, end_secs, role, request: Vec::new(), issuer: Generation(1) }
+    let (expiry_secs, role) = (2_000_000_000, Role::Worker);
+    Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer: Generation(1) }
 }
 
 fn node_update() -> NodeUpdate {
@@ -493,7 +493,7 @@ fn outcomes_round_trip() {
         Refusal::NameTaken { kind: ObjectKind::Secret, name: "n".into() },
         Refusal::NotFound { kind: ObjectKind::Service, reference: "r".into() },
         Refusal::Ambiguous { kind: ObjectKind::Secret, reference: "r".into(), matches: 2 },
-        Refusal::NodesAlike { reference: "r".into(), nodes: vec!["a".into(), "b".into()] },
+        Refusal::AmbiguousNode { reference: "r".into(), nodes: vec!["a".into(), "b".into()] },
         Refusal::RootOnly { what: "do this".into() },
         Refusal::InUse { kind, name: name("n"), services: vec!["a".into(), "b".into()] },
         Refusal::OutOfSequence,
@@ -512,7 +512,7 @@ fn outcomes_round_trip() {
             holders: vec![HolderName { service: "web".into(), tasks: 3 }],
             others: 1,
         },
-        Refusal::LabelsTooMany { kind, name: name("n") },
+        Refusal::TooManyLabels { kind, name: name("n") },
         Refusal::NamedTwice { kind, name: name("n") },
         Refusal::LastManager,
         Refusal::QuorumLoss,
@@ -520,12 +520,12 @@ fn outcomes_round_trip() {
         Refusal::NodeIsManager { id: NodeId::from_entropy([2; 17]) },
         Refusal::NodeIsNotDown { id: NodeId::from_entropy([2; 17]) },
         Refusal::NodeIsEngine { id: NodeId::from_entropy([2; 17]) },
-        Refusal::NodesTooMany { max: 3 },
+        Refusal::TooManyNodes { max: 3 },
         Refusal::RoleChanged { id: NodeId::from_entropy([2; 17]) },
-        Refusal::KeyEnded { id: NodeId::from_entropy([2; 17]) },
+        Refusal::KeyRetired { id: NodeId::from_entropy([2; 17]) },
         Refusal::KeyTaken,
-        Refusal::TokenWorthless { id: token_id(), standing: JoinTokenStatus::UsedUp },
-        Refusal::TokensTooMany { max: 3 },
+        Refusal::TokenInvalid { id: token_id(), status: JoinTokenStatus::UsedUp },
+        Refusal::TooManyTokens { max: 3 },
         Refusal::NotFound { kind: ObjectKind::Token, reference: "r".into() },
         Refusal::GrantedSecretsMissing { names: vec!["n".into()] },
         Refusal::GrantedConfigsMissing { names: vec!["n".into()] },

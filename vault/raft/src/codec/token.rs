@@ -44,7 +44,7 @@ pub(super) fn token_to(token: &Token) -> stored::Token {
         role: role_to(token.role),
         digest: token.digest.0.to_vec(),
         created_at: token.created_at.nanos(),
-        ends_at: token.ends_at.map(Timestamp::nanos),
+        expires_at: token.expires_at.map(Timestamp::nanos),
         uses_max: token.uses_max,
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::nanos),
@@ -59,7 +59,7 @@ pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
         role: role_from(token.role)?,
         digest: digest_from(&token.digest)?,
         created_at: Timestamp::from_nanos(token.created_at),
-        ends_at: token.ends_at.map(Timestamp::from_nanos),
+        expires_at: token.expires_at.map(Timestamp::from_nanos),
         uses_max: token.uses_max,
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::from_nanos),
@@ -68,18 +68,18 @@ pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
     })
 }
 
-pub(super) fn refusal_to(id: TokenId, standing: JoinTokenStatus) -> stored::TokenRefusal {
-    stored::TokenRefusal { id: id.to_string(), standing: token_status_to(standing) }
+pub(super) fn refusal_to(id: TokenId, status: JoinTokenStatus) -> stored::TokenRefusal {
+    stored::TokenRefusal { id: id.to_string(), status: token_status_to(status) }
 }
 
-pub(super) fn token_status_to(standing: JoinTokenStatus) -> u32 {
-    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(known, _)| *known == standing);
+pub(super) fn token_status_to(status: JoinTokenStatus) -> u32 {
+    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(known, _)| *known == status);
     found.expect("every token status has a number").1
 }
 
 pub(super) fn token_status_from(number: u32) -> Result<JoinTokenStatus, CodecError> {
     let found = JoinTokenStatus::NUMBERS.into_iter().find(|(_, known)| *known == number);
-    found.map(|(standing, _)| standing).ok_or(CodecError::Range { field: "standing" })
+    found.map(|(status, _)| status).ok_or(CodecError::Range { field: "standing" })
 }
 
 fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
@@ -106,7 +106,7 @@ mod tests {
             role: Role::Manager,
             digest: TokenDigest([3; 32]),
             created_at: at,
-            ends_at: None,
+            expires_at: None,
             uses_max: None,
             uses: 0,
             used_at: None,
@@ -114,7 +114,7 @@ mod tests {
             returning: None,
         };
         let ended = Token {
-            ends_at: Some(at.plus(1)),
+            expires_at: Some(at.plus(1)),
             uses_max: Some(2),
             uses: 2,
             used_at: Some(at.plus(2)),

@@ -198,11 +198,11 @@ impl Peer {
     async fn request_vote(
         &self,
         request: VoteRequest<Types>,
-        is_rehearsal: bool,
+        is_pre_vote: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::vote_request_to(&request, is_rehearsal);
+        let message = wire::vote_request_to(&request, is_pre_vote);
         let call = client.vote(self.peers.own.request(self.target, message));
         let answer = with_rpc_timeout(option, call).await?;
         wire::vote_response_from(answer).map_err(|error| decode_error(&error))
@@ -326,7 +326,7 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::hand_over_to(&request);
         let call = client.hand_over(self.peers.own.request(self.target, message));
-        if with_rpc_timeout(option, call).await?.taken {
+        if with_rpc_timeout(option, call).await?.accepted {
             return Ok(Ok(()));
         }
         let from = *request.from_leader();

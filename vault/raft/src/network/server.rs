@@ -118,7 +118,7 @@ impl RpcHandler {
         match self.dialer.peer_with(sender.key) {
             #[cfg(debug_assertions)]
             Some((id, _))
-                if planted::on(Bug::DemotedVoterShutOut)
+                if planted::on(Bug::DemotedVoterRejected)
                     && self
                         .views
                         .borrow()
@@ -130,8 +130,8 @@ impl RpcHandler {
             }
             Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
             #[cfg(debug_assertions)]
-            _ if planted::on(Bug::RemovedMemberBelieved)
-                || planted::on(Bug::DemotedMemberBelieved) =>
+            _ if planted::on(Bug::RemovedMemberTrusted)
+                || planted::on(Bug::DemotedMemberTrusted) =>
             {
                 Ok(None)
             }
@@ -211,13 +211,10 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let message = request.into_inner();
-        let is_rehearsal = message.is_rehearsal;
+        let is_pre_vote = message.is_pre_vote;
         let asked = wire::vote_request_from(message).map_err(decode_error)?;
-        let answer = if is_rehearsal {
-            self.raft.pre_vote(asked).await
-        } else {
-            self.raft.vote(asked).await
-        };
+        let answer =
+            if is_pre_vote { self.raft.pre_vote(asked).await } else { self.raft.vote(asked).await };
         Ok(Response::new(wire::vote_response_to(&answer.map_err(raft_stopped)?)))
     }
 
@@ -290,7 +287,7 @@ impl RaftCalls for RpcHandler {
         self.authenticate_vote(&request, request.get_ref().from.as_ref())?;
         let asked = wire::hand_over_from(request.into_inner()).map_err(decode_error)?;
         let answer = self.raft.handle_transfer_leader(asked).await.map_err(raft_stopped)?;
-        Ok(Response::new(v1::RaftHandOverResponse { taken: answer.is_ok() }))
+        Ok(Response::new(v1::RaftHandOverResponse { accepted: answer.is_ok() }))
     }
 
     async fn read_index(
@@ -324,7 +321,7 @@ impl RaftCalls for RpcHandler {
         command.at = self.stamps.next(applied);
         #[cfg(debug_assertions)]
         let from = match &command.actor {
-            Some(actor) if planted::on(Bug::ForwardedCallerBelieved) => actor.node,
+            Some(actor) if planted::on(Bug::ForwardedCallerTrusted) => actor.node,
             _ => from,
         };
         if let Some(actor) = &mut command.actor {

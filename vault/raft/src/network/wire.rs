@@ -55,13 +55,13 @@ fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
 
 pub(super) fn vote_request_to(
     request: &VoteRequest<Types>,
-    is_rehearsal: bool,
+    is_pre_vote: bool,
 ) -> v1::RaftVoteRequest {
     v1::RaftVoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(id_to),
-        is_rehearsal,
-        is_hand_over: request.leadership_transfer,
+        is_pre_vote,
+        is_leadership_transfer: request.leadership_transfer,
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn vote_request_from(
     request: v1::RaftVoteRequest,
 ) -> Result<VoteRequest<Types>, CodecError> {
     let mut asked = VoteRequest::new(vote_from(request.vote)?, request.last.map(id_from));
-    asked.leadership_transfer = request.is_hand_over;
+    asked.leadership_transfer = request.is_leadership_transfer;
     Ok(asked)
 }
 
@@ -129,7 +129,7 @@ pub(super) fn append_from(
 pub(super) fn appended_to(result: &StreamAppendResult<Types>) -> v1::RaftAppendResponse {
     use v1::raft_append_response::Answer;
     let answer = match result {
-        Ok(upto) => Answer::Kept(v1::RaftKept { upto: upto.as_ref().map(id_to) }),
+        Ok(upto) => Answer::Appended(v1::RaftAppended { upto: upto.as_ref().map(id_to) }),
         Err(StreamAppendError::Conflict(expected)) => {
             Answer::Conflict(v1::RaftConflict { expected: Some(id_to(expected)) })
         }
@@ -143,7 +143,7 @@ pub(super) fn appended_from(
 ) -> Result<StreamAppendResult<Types>, CodecError> {
     use v1::raft_append_response::Answer;
     Ok(match needed("answer", response.answer)? {
-        Answer::Kept(kept) => Ok(kept.upto.map(id_from)),
+        Answer::Appended(appended) => Ok(appended.upto.map(id_from)),
         Answer::Conflict(conflict) => {
             let expected = needed("expected", conflict.expected)?;
             Err(StreamAppendError::Conflict(id_from(expected)))

@@ -64,17 +64,8 @@ impl Plan {
     /// Encodes the plan with the registry credentials. The credentials are not stored in the plan,
     /// so that a plan is safe to print.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
-        let Self {
-            engine,
-            name,
-            repository,
-            tag,
-            body,
-            staging_dir: way,
-            links,
-            test,
-            uses_own_test,
-        } = self.clone();
+        let Self { engine, name, repository, tag, body, staging_dir, links, test, uses_own_test } =
+            self.clone();
         let link = |(from, to)| wire::Link { from, to };
         message::encode(&wire::ContainerPlan {
             engine: engine.into_os_string().into_vec(),
@@ -82,7 +73,7 @@ impl Plan {
             repository,
             tag,
             body,
-            way: way.into_os_string().into_vec(),
+            staging_dir: staging_dir.into_os_string().into_vec(),
             links: links.into_iter().map(link).collect(),
             test,
             uses_own_test,
@@ -99,7 +90,7 @@ impl Plan {
             repository: message.repository,
             tag: message.tag,
             body: message.body,
-            staging_dir: path(message.way),
+            staging_dir: path(message.staging_dir),
             links: message.links.into_iter().map(|link| (link.from, link.to)).collect(),
             test: message.test,
             uses_own_test: message.uses_own_test,

@@ -4,7 +4,7 @@
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use coffer_proto::processes as wire;
-use coffer_proto::processes::supervisor_message::Said;
+use coffer_proto::processes::supervisor_message::Message as WireMessage;
 use rustix::io::Errno;
 
 use crate::channel::{self, Wait};
@@ -26,23 +26,23 @@ pub enum SupervisorMessage {
 
 impl SupervisorMessage {
     pub fn encode(&self) -> Vec<u8> {
-        let said = match self.clone() {
-            Self::Keep { key, note } => Said::Keep(wire::Keep { key, note }),
-            Self::Forget { key } => Said::Forget(key),
-            Self::Serving => Said::Serving(wire::Nothing {}),
-            Self::All => Said::All(wire::Nothing {}),
+        let body = match self.clone() {
+            Self::Keep { key, note } => WireMessage::Keep(wire::Keep { key, note }),
+            Self::Forget { key } => WireMessage::Forget(key),
+            Self::Serving => WireMessage::Serving(wire::Empty {}),
+            Self::All => WireMessage::All(wire::Empty {}),
         };
-        message::encode(&wire::SupervisorMessage { said: Some(said) })
+        message::encode(&wire::SupervisorMessage { message: Some(body) })
     }
 
     /// Decodes a message. Fails for a message type that only a later version knows.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::SupervisorMessage = message::decode(bytes)?;
-        let word = match message.said.ok_or(DecodeError)? {
-            Said::Keep(wire::Keep { key, note }) => Self::Keep { key, note },
-            Said::Forget(key) => Self::Forget { key },
-            Said::Serving(_) => Self::Serving,
-            Said::All(_) => Self::All,
+        let word = match message.message.ok_or(DecodeError)? {
+            WireMessage::Keep(wire::Keep { key, note }) => Self::Keep { key, note },
+            WireMessage::Forget(key) => Self::Forget { key },
+            WireMessage::Serving(_) => Self::Serving,
+            WireMessage::All(_) => Self::All,
         };
         Ok(word)
     }

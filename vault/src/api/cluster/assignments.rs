@@ -330,8 +330,8 @@ pub(in crate::api) fn reports(
 }
 
 fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport, Status> {
-    let said = update.status.unwrap_or_default();
-    let state = TaskState::from_number(said.state).filter(|state| *state <= TaskState::Rejected);
+    let status = update.status.unwrap_or_default();
+    let state = TaskState::from_number(status.state).filter(|state| *state <= TaskState::Rejected);
     let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
     let held = update.coffer_held.into_iter().map(|held| {
         let object = ObjectId::parse(&held.object);
@@ -339,16 +339,15 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
         Ok(HeldVersion { object, version: held.version })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
-    let exit_code = said.container.as_ref().map(|container| container.exit_code);
+    let exit_code = status.container.as_ref().map(|container| container.exit_code);
     let exit_code = exit_code.filter(|_| state.has_ended());
-    let ports = said.port_status.iter().flat_map(|status| &status.ports).filter_map(port_from);
-    let container = said.container.map(|container| {
+    let ports = status.port_status.iter().flat_map(|status| &status.ports).filter_map(port_from);
+    let container = status.container.map(|container| {
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
     });
+    let (error, _) = status.err.split_at(status.err.floor_char_boundary(TASK_ERROR_BYTES_MAX));
     // Replace control characters, because the error is printed to terminals.
-    let cut = said.err.floor_char_boundary(TASK_ERROR_BYTES_MAX);
-    let error = said.err.chars().map(|one| if one.is_control() { ' ' } else { one });
-    let error = error.take(cut).collect();
+    let error = error.replace(char::is_control, " ");
     Ok(TaskReport {
         task,
         status: TaskStatus { state, at: clock::now(), error, exit_code, container },
@@ -357,4 +356,20 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
             .then(|| held.into_iter().collect()),
         seen: update.coffer_seen,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn task_error_is_limited_in_bytes() {
+        let status = swarmkit::TaskStatus {
+            err: "\u{20ac}".repeat(TASK_ERROR_BYTES_MAX),
+            ..Default::default()
+        };
+        let update = swarmkit::TaskStatusUpdate { status: Some(status), ..Default::default() };
+        let report = report(TaskId::from_entropy([1; 17]), update).unwrap();
+        assert_eq!(report.status.error, "\u{20ac}".repeat(TASK_ERROR_BYTES_MAX / 3));
+    }
 }

@@ -62,9 +62,9 @@ fn parse_description(said: Option<swarmkit::NodeDescription>) -> Result<WorkerDe
     };
     let level = Level(said.coffer_level.max(Level::FIRST.0));
     let (hostname, engine_version) = (said.hostname, engine.engine_version);
-    let parse_description = WorkerDescription { hostname, engine_version, level, machine };
-    let parse_description = parse_description.with_labels(engine.labels);
-    parse_description.map_err(|error| Status::invalid_argument(error.to_string()))
+    let description = WorkerDescription { hostname, engine_version, level, machine };
+    let description = description.with_labels(engine.labels);
+    description.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit::SessionMessage {

@@ -82,7 +82,7 @@ impl Access for Daemon {
         let identity = rights.identity();
         let limits = manager.limits_left(&context, &rights).into_iter().map(|(what, left)| {
             let Rate { burst, every_secs } = what.rate();
-            v1::RateLimit { what: what.words().to_owned(), left, burst, every_secs }
+            v1::RateLimit { operation: what.words().to_owned(), remaining: left, burst, every_secs }
         });
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |one| one.name.to_string()),
@@ -95,6 +95,7 @@ impl Access for Daemon {
             identity_until: identity.map_or(0, |one| end_to(one.until)),
             cluster_id: manager.membership().cluster.to_string(),
             limits: limits.collect(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
 
@@ -145,7 +146,7 @@ impl Access for Daemon {
                 by_use: one.is_by_use,
             });
         let holders = all.by_ref().take(HOLDERS_MAX).collect();
-        Ok(Response::new(v1::WhoResponse { holders, is_cut: all.next().is_some() }))
+        Ok(Response::new(v1::WhoResponse { holders, is_truncated: all.next().is_some() }))
     }
 
     async fn list(

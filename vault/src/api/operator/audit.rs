@@ -82,7 +82,7 @@ impl AuditService for Daemon {
                 first,
                 first_at: 0,
                 last,
-                whole: true,
+                is_intact: true,
                 node: String::new(),
             }),
             Err(broken) => {

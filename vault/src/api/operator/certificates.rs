@@ -71,7 +71,7 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
         &record.facts;
     let nanos = |secs: u64| i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX);
     let (node, kind) = match subject {
-        Subject::Unread => (String::new(), v1::CertificateKind::Unread),
+        Subject::Unread => (String::new(), v1::CertificateKind::Unknown),
         Subject::Authority if is_cross => (String::new(), v1::CertificateKind::Cross),
         Subject::Authority => (String::new(), v1::CertificateKind::Authority),
         Subject::Node { id, role: Role::Worker } => (id.clone(), v1::CertificateKind::Worker),
@@ -82,8 +82,8 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
         issued_at: nanos(record.at_secs),
         node,
         kind: kind.into(),
-        begins_at: nanos(*not_before_secs),
-        ends_at: nanos(*not_after_secs),
+        valid_from: nanos(*not_before_secs),
+        expires_at: nanos(*not_after_secs),
         serial: serial.clone(),
         digest: certificate.0.to_vec(),
         key: key.0.to_vec(),

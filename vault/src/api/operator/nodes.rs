@@ -132,10 +132,10 @@ impl Nodes for Daemon {
         let Reenrolled { node, until_secs, token } =
             reenrolled.map_err(|error| tokens::of_token(&error))?;
         let (_, own) = self.cluster().await?;
-        let returns_until = until_secs.saturating_mul(1_000_000_000);
+        let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);
         Ok(Response::new(v1::ReenrollNodeResponse {
             node_id: node.to_string(),
-            returns_until: i64::try_from(returns_until).unwrap_or(i64::MAX),
+            rejoin_deadline: i64::try_from(rejoin_deadline).unwrap_or(i64::MAX),
             token: token.map_or_else(String::new, |token| token.to_string()),
             advertise_addr: own.addr,
             index: own.index,

@@ -50,16 +50,16 @@ impl Policy for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let Plan { changes, batch, effects, notes, refusal } =
             plan(&manager, &view.state, &context, &request.get_ref().file)?;
-        let change_to = |FactChange { before, after, takes_away, .. }| v1::FactChange {
+        let change_to = |FactChange { before, after, reduces_access, .. }| v1::FactChange {
             before: before.unwrap_or_default(),
             after: after.unwrap_or_default(),
-            takes_away,
+            reduces_access,
         };
         Ok(Response::new(v1::PolicyPlan {
             index: batch.index,
             changes: changes.into_iter().map(change_to).collect(),
             effects: effects.listed.into_iter().map(effect_to).collect(),
-            has_more_effects: effects.is_cut,
+            has_more_effects: effects.is_truncated,
             notes,
             refusal: refusal.map(|refusal| refusal.text).unwrap_or_default(),
         }))
@@ -108,10 +108,10 @@ fn plan(
 
 pub(super) fn effect_to(effect: Effect) -> v1::Effect {
     let RightChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
-    let sample_to = |Sample { first, count, is_cut }| v1::Sample {
+    let sample_to = |Sample { first, count, is_truncated }| v1::Sample {
         first,
         count: u64::try_from(count).unwrap_or(u64::MAX),
-        is_cut,
+        is_truncated,
     };
     v1::Effect {
         is_gain,

@@ -34,7 +34,7 @@ impl Requests for Daemon {
     ) -> Result<Response<v1::CreateAccessResponse>, Status> {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
-        let v1::CreateAccessRequest { role, names, lasts_secs, reason } = request.into_inner();
+        let v1::CreateAccessRequest { role, names, duration_secs, reason } = request.into_inner();
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity().ok_or_else(|| {
             Status::failed_precondition(
@@ -45,7 +45,7 @@ impl Requests for Daemon {
             subject: identity.name.clone(),
             role: Role::parse(&role).map_err(invalid)?,
             names: Names::parse(&names).map_err(invalid)?,
-            lasts_secs,
+            duration_secs,
             reason: Note::new(&reason),
         };
         let approvers = view.state.policy().approvers(&wanted, manager.now(), APPROVERS_SHOWN);
@@ -133,7 +133,7 @@ fn request_to(
     v1::AccessRequest {
         id: id.to_string(),
         binding: Some(binding_to(&wanted.binding(now))),
-        lasts_secs: wanted.lasts_secs,
+        duration_secs: wanted.duration_secs,
         reason: wanted.reason.as_str().to_owned(),
         until: nanos(*until),
         status: decision.as_ref().map_or("open", |one| one.verdict.as_str()).to_owned(),

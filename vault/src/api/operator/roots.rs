@@ -114,13 +114,13 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
     let outlook = state.root_outlook(leader, manager.now().secs());
     let change = cluster.roots.change.as_deref().zip(outlook);
     let rotation = change.map(|(change, outlook)| rotation(state, cluster, change, &outlook));
-    let away = state.managers().filter(|node| node.status != NodeStatus::Ready);
-    let backup = cluster.backups.made.map_or(0, |made| made.at.nanos());
+    let down_managers = state.managers().filter(|node| node.status != NodeStatus::Ready);
+    let backup = cluster.backups.completed.map_or(0, |made| made.at.nanos());
     Ok(v1::RootStatusResponse {
         certificate: cluster.root_certificate.clone(),
         rotation,
         last_rotation: cluster.roots.last_rotation,
-        away: away.map(|node| root_node(node)).collect(),
+        down_managers: down_managers.map(|node| root_node(node)).collect(),
         backup_at: i64::try_from(backup).unwrap_or(i64::MAX),
         index: 0,
         bundle: cluster.bundle(),
@@ -139,9 +139,9 @@ fn rotation(
     outlook: &RotationOutlook<NodeId>,
 ) -> v1::RootRotation {
     let rotation = &change.rotation;
-    let is_taken_back =
-        rotation.manner == RotationMode::Reversed || rotation.phase == Phase::Withdrawing;
-    let target = if is_taken_back { &cluster.root_certificate } else { &change.certificate };
+    let is_aborted =
+        rotation.mode == RotationMode::Reversed || rotation.phase == Phase::Withdrawing;
+    let target = if is_aborted { &cluster.root_certificate } else { &change.certificate };
     let phase = match rotation.phase {
         Phase::Prepared => v1::RootPhase::Prepared,
         Phase::Trusting => v1::RootPhase::Trusting,
@@ -159,9 +159,9 @@ fn rotation(
         trusting: count(outlook.trusting),
         stale: named(state, outlook.stale.iter()),
         missing: named(state, outlook.missing.iter().take(MISSING_SHOWN_MAX)),
-        is_taken_back,
-        is_compromised: rotation.manner == RotationMode::Compromised,
-        is_unvouched: change.link.is_empty(),
+        is_aborted,
+        is_compromised: rotation.mode == RotationMode::Compromised,
+        lacks_cross_signature: change.link.is_empty(),
     }
 }
 

@@ -356,7 +356,7 @@ pub(in crate::api) async fn destroy_version(
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
     let v1::DestroyVersionRequest { reference, number, force } = request.into_inner();
-    Ok(change_response(manager.destroy_version(context, class, &reference, (number, force)).await?))
+    Ok(change_response(manager.destroy_version(context, class, &reference, number, force).await?))
 }
 
 pub(in crate::api) async fn update_secret(

@@ -34,7 +34,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
     let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
-        cure: "run coffer status on a manager; this node's tasks keep running".to_owned(),
+        hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
         urgent: true,
     };
     let through = worker.seen().through;
@@ -42,7 +42,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        certificate_end: worker.claim().map_or(0, |claim| claim.not_after_secs),
+        certificate_expiry: worker.claim().map_or(0, |claim| claim.not_after_secs),
         warnings: if has_read { Vec::new() } else { vec![no_majority] },
         worker: Some(v1::WorkerState {
             manager_addr: through.map_or_else(String::new, |peer| peer.addr),
@@ -53,7 +53,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
 
 /// Converts a warning to its API message.
 pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
-    v1::Warning { text: one.text, cure: one.hint, urgent: one.is_urgent }
+    v1::Warning { text: one.text, hint: one.hint, urgent: one.is_urgent }
 }
 
 /// Returns the cluster status as seen from a serving manager.
@@ -84,11 +84,11 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         warnings: warnings.collect(),
         disk_free: facts.disk_free,
         disk_reserve: facts.disk_reserve,
-        disk_hangs_ms: disk_hangs_ms(manager),
+        disk_stalled_ms: disk_stalled_ms(manager),
         memory_used: facts.memory_used,
         memory_budget: facts.memory_budget,
-        certificate_end: certificate_end_secs(manager, state),
-        root_end: facts.root_end_secs,
+        certificate_expiry: certificate_expiry_secs(manager, state),
+        root_expiry: facts.root_expiry_secs,
         key_epoch: state.epoch().0,
         level: state.level().0,
         secrets: count(rights.count(Kind::Secret, state.secrets())),
@@ -119,9 +119,9 @@ pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
 
 /// Returns the expiry time from this manager's node record, or from the certificate if the record
 /// has not arrived yet.
-fn certificate_end_secs(manager: &Manager, state: &State) -> u64 {
+fn certificate_expiry_secs(manager: &Manager, state: &State) -> u64 {
     let in_use = || own_certificate::in_use(manager).map_or(0, |claim| claim.not_after_secs);
-    state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_end_secs)
+    state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_expiry_secs)
 }
 
 fn nanos(at: Timestamp) -> i64 {
@@ -148,19 +148,19 @@ fn backups(backups: &Backups) -> v1::BackupState {
         state.dir.clone_from(&schedule.dir);
         state.recipients = u32::try_from(schedule.recipients.len()).unwrap_or(u32::MAX);
     }
-    if let Some(made) = backups.made {
+    if let Some(made) = backups.completed {
         (state.verified_at, state.verified_node_id) = (nanos(made.at), made.node.to_string());
         (state.verified_index, state.verified_bytes) = (made.index, made.bytes);
     }
     if let Some(failed) = &backups.failed {
         (state.failed_at, state.failed_node_id) = (nanos(failed.at), failed.node.to_string());
-        (state.failure, state.failed_in_a_row) = (failed.reason.clone(), failed.in_a_row);
+        (state.failure, state.consecutive_failures) = (failed.reason.clone(), failed.consecutive);
     }
     state
 }
 
 /// Returns how long this manager's disk has been unresponsive, or 0 if it is responding.
-pub(in crate::api) fn disk_hangs_ms(manager: &Manager) -> u64 {
+pub(in crate::api) fn disk_stalled_ms(manager: &Manager) -> u64 {
     match manager.consensus().disk().state() {
         DiskState::Responsive => 0,
         DiskState::Hangs { since } => u64::try_from(since.elapsed().as_millis()).unwrap_or(0),
@@ -178,8 +178,8 @@ fn manager_state(seen: ManagerHealth) -> v1::ManagerState {
         voter: facts.is_voter,
         matched: facts.matched,
         silent_ms: facts.silent_ms,
-        certificate_end: facts.certificate_end_secs,
+        certificate_expiry: facts.certificate_expiry_secs,
         clock_ahead_ms: facts.clock.map(ClockOffset::ahead_ms),
-        clock_within_ms: facts.clock.map_or(0, within_ms),
+        clock_uncertainty_ms: facts.clock.map_or(0, within_ms),
     }
 }

@@ -13,10 +13,10 @@ use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
     InitRequest, InitResponse, InspectSwarmRequest, InspectSwarmResponse, JoinRequest,
     JoinResponse, JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest,
-    KeyStatusResponse, LeaveRequest, LeaveResponse, ManagerAsked, NodeRole, PendingUnlockKey,
-    RemainsFound, RotateKeysRequest, RotateKeysResponse, RotateTokenRequest, StatusRequest,
-    StatusResponse, SwarmSettings, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest,
-    UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
+    KeyStatusResponse, LeaveRequest, LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState,
+    RotateKeysRequest, RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse,
+    SwarmSettings, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
+    UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use coffer_raft::{Freshness, View};
 use tonic::{Request, Response, Status};
@@ -66,13 +66,13 @@ impl Swarm for Daemon {
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let is_owner = convert::is_owner(&request);
-        let mut asked = request.into_inner();
-        let volumes = self.volumes_to_enable(asked.volumes, is_owner)?;
-        let settings = parse_settings(asked.settings.take())?;
+        let mut request = request.into_inner();
+        let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
+        let settings = parse_settings(request.settings.take())?;
         let InitRequest {
-            advertise_addr, force_new_cluster, autolock, listen_addr, only_ask, ..
-        } = asked;
-        let is_roots = force_new_cluster || only_ask || autolock;
+            advertise_addr, force_new_cluster, autolock, listen_addr, dry_run, ..
+        } = request;
+        let is_roots = force_new_cluster || dry_run || autolock;
         if (is_roots || settings.cert_expiry_secs.is_some()) && !is_owner {
             return Err(Status::permission_denied(
                 "only root may force a new cluster, turn autolock on or set --cert-expiry. Retry as root",
@@ -81,30 +81,30 @@ impl Swarm for Daemon {
         if force_new_cluster && (autolock || !settings.is_empty()) {
             return Err(Status::invalid_argument(KEEPS_SETTINGS));
         }
-        if only_ask {
+        if dry_run {
             let prospect = self.preview_force().await.map_err(|error| errors::of_force(&error))?;
-            let found = Some(remains_of(prospect));
-            return Ok(Response::new(InitResponse { found, ..InitResponse::default() }));
+            let recoverable = Some(remains_of(prospect));
+            return Ok(Response::new(InitResponse { recoverable, ..InitResponse::default() }));
         }
         if force_new_cluster {
             self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
-            let found = Box::pin(self.force_new_cluster()).await;
-            let found = found.map_err(|error| errors::of_force(&error))?;
+            let recoverable = Box::pin(self.force_new_cluster()).await;
+            let recoverable = recoverable.map_err(|error| errors::of_force(&error))?;
             let manager = self.manager()?;
             let tokens = self.join_tokens().await?;
-            let found = Some(RemainsFound {
-                term: found.term,
-                last_index: found.last_index,
-                at: i64::try_from(found.at.nanos()).unwrap_or(i64::MAX),
-                members: found.members,
-                asked: Vec::new(),
+            let recoverable = Some(RecoverableState {
+                term: recoverable.term,
+                last_index: recoverable.last_index,
+                at: i64::try_from(recoverable.at.nanos()).unwrap_or(i64::MAX),
+                members: recoverable.members,
+                probed: Vec::new(),
             });
             return Ok(Response::new(InitResponse {
                 node_id: manager.node_id().to_string(),
                 worker_token: tokens.worker.to_string(),
                 advertise_addr: tokens.addr,
                 index: tokens.index,
-                found,
+                recoverable,
                 pending_key: None,
             }));
         }
@@ -117,7 +117,7 @@ impl Swarm for Daemon {
             worker_token: founded.tokens.worker.to_string(),
             advertise_addr: founded.tokens.addr,
             index: founded.tokens.index,
-            found: None,
+            recoverable: None,
             pending_key: founded.unlock_key.as_ref().map(pending_key),
         }))
     }
@@ -125,9 +125,9 @@ impl Swarm for Daemon {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let volumes =
             self.volumes_to_enable(request.get_ref().volumes, convert::is_owner(&request))?;
-        let asked = request.into_inner();
-        let availability = nodes::availability(asked.availability());
-        let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = asked;
+        let request = request.into_inner();
+        let availability = nodes::availability(request.availability());
+        let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = request;
         let listen_addr = self.listen_beside(&remote, listen_addr, &advertise_addr);
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
@@ -199,7 +199,7 @@ impl Swarm for Daemon {
         let (cluster, own) = self.cluster().await?;
         let manager = self.manager()?;
         Ok(Response::new(InspectSwarmResponse {
-            disk_hangs_ms: status::disk_hangs_ms(&manager),
+            disk_stalled_ms: status::disk_stalled_ms(&manager),
             cluster_id: cluster.id.to_string(),
             node_id: own.node_id.to_string(),
             created_at: i64::try_from(cluster.meta.created_at.nanos()).unwrap_or(i64::MAX),
@@ -388,18 +388,18 @@ fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Sta
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn remains_of(prospect: ForcePreview) -> RemainsFound {
+fn remains_of(prospect: ForcePreview) -> RecoverableState {
     let ForcePreview { term, last_index, at, others } = prospect;
-    let asked = others.into_iter().map(|one| {
-        let ProbedManager { node_id, hostname, addr, answers, is_stranger } = one;
-        ManagerAsked { node_id, hostname, addr, answers, is_stranger }
+    let probed = others.into_iter().map(|one| {
+        let ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key } = one;
+        coffer_proto::v1::ProbedManager { node_id, hostname, addr, is_reachable, has_unknown_key }
     });
-    RemainsFound {
+    RecoverableState {
         term,
         last_index,
         at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
         members: Vec::new(),
-        asked: asked.collect(),
+        probed: probed.collect(),
     }
 }
 

@@ -70,18 +70,18 @@ fn listed(token: &Token, now: Timestamp) -> v1::Token {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,
     };
-    let standing = match token.status(now) {
-        JoinTokenStatus::Good => v1::TokenStanding::Good,
-        JoinTokenStatus::Expired => v1::TokenStanding::Expired,
-        JoinTokenStatus::UsedUp => v1::TokenStanding::UsedUp,
-        JoinTokenStatus::Revoked => v1::TokenStanding::Revoked,
+    let status = match token.status(now) {
+        JoinTokenStatus::Valid => v1::TokenStatus::Valid,
+        JoinTokenStatus::Expired => v1::TokenStatus::Expired,
+        JoinTokenStatus::UsedUp => v1::TokenStatus::UsedUp,
+        JoinTokenStatus::Revoked => v1::TokenStatus::Revoked,
     };
     v1::Token {
         id: token.id.to_string(),
         role: role.into(),
-        standing: standing.into(),
+        status: status.into(),
         created_at: nanos(token.created_at),
-        ends_at: token.ends_at.map(nanos),
+        expires_at: token.expires_at.map(nanos),
         uses: token.uses,
         uses_max: token.uses_max,
     }

@@ -15,7 +15,7 @@ use coffer_pki::access_token::{AccessToken, ENTROPY_BYTES};
 use coffer_pki::jwt::{self, KeySet};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
-use coffer_proto::v1::add_login_request::Way;
+use coffer_proto::v1::add_login_request::Method;
 use coffer_tls::to_issuer;
 use tonic::Status;
 use zeroize::Zeroizing;
@@ -70,7 +70,7 @@ pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer
         let (keys, error) = manager.issuer_status(policy, issuer);
         v1::ListedIssuer {
             issuer: Some(issuer_to(issuer)),
-            are_keys_given: issuer.keys.is_some(),
+            has_static_keys: issuer.keys.is_some(),
             keys: u32::try_from(keys).unwrap_or(u32::MAX),
             error: error.unwrap_or_default(),
         }
@@ -112,15 +112,15 @@ pub(super) async fn add_login(
     context: RequestContext,
     request: v1::AddLoginRequest,
 ) -> Result<v1::AddLoginResponse, Status> {
-    let v1::AddLoginRequest { name, binding, addr, way } = request;
+    let v1::AddLoginRequest { name, binding, addr, method } = request;
     let grant = binding.map(|one| binding_from(Some(v1::Binding { subject: name.clone(), ..one })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
     let mut secret = None;
-    match way.ok_or_else(|| invalid("expected a JWT login or a token"))? {
-        Way::Jwt(text) => {
+    match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {
+        Method::Jwt(text) => {
             change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?));
         }
-        Way::Token(wanted) => {
+        Method::Token(wanted) => {
             (secret, change.add_token) = Some(new_token(&wanted, manager.now())?).unzip();
         }
     }

@@ -38,7 +38,7 @@ type Stamp = (u64, u64, i64, i64, u64);
 struct Ca {
     verifier: Arc<dyn ClientCertVerifier>,
     /// The earliest expiry time of those certificates.
-    end_secs: u64,
+    expiry_secs: u64,
 }
 
 /// The client verifier for the current CA file.
@@ -76,14 +76,14 @@ impl TlsFiles {
     }
 
     fn read_ca(&self, now_secs: u64) -> Result<Ca, RemoteError> {
-        let (mut roots, mut end_secs) = (RootCertStore::empty(), u64::MAX);
+        let (mut roots, mut expiry_secs) = (RootCertStore::empty(), u64::MAX);
         for root in certificates(&self.ca)? {
             // rustls does not check a root's validity period.
-            let root_end_secs =
+            let root_expiry_secs =
                 ClientCertificate::read(&root).map_or(u64::MAX, |read| read.not_after_secs);
-            if root_end_secs >= now_secs {
+            if root_expiry_secs >= now_secs {
                 roots.add(root).map_err(|_| invalid_file(&self.ca, "CA certificates"))?;
-                end_secs = end_secs.min(root_end_secs);
+                expiry_secs = expiry_secs.min(root_expiry_secs);
             }
         }
         if roots.is_empty() {
@@ -92,7 +92,7 @@ impl TlsFiles {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), coffer_tls::provider())
                 .build()?;
-        Ok(Ca { verifier, end_secs })
+        Ok(Ca { verifier, expiry_secs })
     }
 
     /// Reads the certificate and key, and checks that they match.
@@ -146,7 +146,7 @@ impl Files {
     fn read(&mut self, now_secs: u64) -> LoadedFiles {
         let pair = self.paths.read_pair().map(|pair| self.pair = pair);
         let ca = self.paths.read_ca(now_secs);
-        self.ca_end_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.end_secs);
+        self.ca_end_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.expiry_secs);
         match ca {
             Ok(Ca { verifier, .. }) => LoadedFiles {
                 present: Some(Arc::new(ClientTrust { verifier })),

@@ -53,7 +53,7 @@ impl Index {
     }
 
     /// Records the final size of the newest segment.
-    pub(super) fn ends_at(&self, bytes: u64) {
+    pub(super) fn expires_at(&self, bytes: u64) {
         if let Some(newest) = self.0.lock().back_mut() {
             newest.bytes = bytes;
         }

@@ -270,7 +270,7 @@ fn stop(
     is_end: bool,
 ) -> Result<SegmentEnd, LogError> {
     #[cfg(debug_assertions)]
-    if coffer_core::planted::on(coffer_core::planted::Bug::DamageTakenForTornTail) {
+    if coffer_core::planted::on(coffer_core::planted::Bug::CorruptionTreatedAsTornTail) {
         return Ok(if is_end { SegmentEnd::Clean } else { SegmentEnd::Torn });
     }
     let mut at = end;
@@ -376,7 +376,7 @@ impl<'a> Replay<'a> {
             self.last_batch = LastBatch { offset, bytes };
             self.tail.unused = (last.0 == SEGMENT_HEAD).then_some(segment.opening);
         }
-        self.tail.index.ends_at(u64::try_from(end).expect("sizes fit in 64 bits"));
+        self.tail.index.expires_at(u64::try_from(end).expect("sizes fit in 64 bits"));
         self.tail.last_number = segment.number;
         self.tail.segments.push((segment.number, highest));
         self.end = end;

@@ -406,7 +406,7 @@ impl Writer {
         let begun = Instant::now();
         let flushed = current.file.flush();
         #[cfg(debug_assertions)]
-        let flushed = if planted::on(Bug::FlushErrorForgiven) { Ok(()) } else { flushed };
+        let flushed = if planted::on(Bug::FlushErrorIgnored) { Ok(()) } else { flushed };
         flushed.map_err(|source| fault("flushing", &current.name, source))?;
         self.pulse.flushes().record(begun.elapsed());
         current.offset += as_u64(self.buffer.len());

@@ -8,7 +8,8 @@ use std::mem::take;
 pub(crate) enum GuideStep {
     /// A file listing, with the file name on its first line.
     File { name: String, text: String },
-    /// Hidden setup that the guide assumes the reader has done.
+    /// Setup commands that the guide does not show, because it assumes that the reader has already
+    /// run them.
     Before(Script),
     /// A shell block, and whether the cluster should be healthy after it.
     Block { typed: Script, is_healthy: bool },

@@ -120,7 +120,7 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
         "--since",
         &checkpoint,
         "--format",
-        "{{.Node}} {{.Whole}}",
+        "{{.Node}} {{.Intact}}",
     ]);
     let broken: Vec<_> =
         verified.stdout.lines().filter_map(|line| line.strip_suffix(" false")).collect();

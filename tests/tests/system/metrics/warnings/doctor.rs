@@ -49,7 +49,8 @@ const MACHINES: &[(&str, &str)] = &[
     ("is a symlink", "ln -s $D $S; exec \"$@\""),
 ];
 
-/// Runs the doctor for a node after the given shell commands.
+/// Runs the given shell commands followed by `coffer doctor`, and asserts that the doctor reports
+/// the finding `text`. Returns whether the finding is graded as bad.
 #[track_caller]
 fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
     let mut command = clean("unshare".as_ref());
@@ -68,9 +69,9 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
 fn assert_finding(run: &Run, text: &str) -> bool {
     let output: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
     let of = |row: &Finding, found: &Value| {
-        let is_text = found["Found"].as_str().is_some_and(|found| found.contains(text));
+        let is_text = found["Message"].as_str().is_some_and(|found| found.contains(text));
         let is_grade = found["Grade"] == if row.is_bad { "bad" } else { "poor" };
-        is_text && is_grade && found["What"] == row.what && found["Cure"] != ""
+        is_text && is_grade && found["Check"] == row.what && found["Hint"] != ""
     };
     let found = output["Findings"].as_array().expect("a list");
     let mut rows = FINDINGS.iter().filter(|row| row.text == text);

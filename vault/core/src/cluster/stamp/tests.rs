@@ -225,8 +225,8 @@ proptest! {
         let mut steady_ns = 0;
         for (number, (passed, off)) in (0_u64..).zip(steps) {
             steady_ns += passed;
-            // A single manager's clock jumps somewhere new each time. With several managers, it may
-            // also hold still or drift.
+            // With one manager, make the clock jump to a different offset each time so that no jump
+            // persists. With several managers, the clock may also stop or drift.
             let off = if is_alone { off % 6 + 11 * (number % 2) * (number + 1) } else { off };
             let wall = at(NOON + off).plus(steady_ns);
             let stamped = stamper.stamp(Readings { steady_ns, wall, managers, others });

@@ -1,4 +1,5 @@
-//! Tests of which managers are trusted after membership changes, when one of them lies.
+//! Tests which managers a worker trusts when the membership has changed and one manager lies about
+//! it.
 
 use super::*;
 

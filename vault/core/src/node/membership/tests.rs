@@ -36,7 +36,7 @@ fn view(voters: u8) -> MembershipView {
     }
 }
 
-/// Marks a member as having gone down just before the newest membership.
+/// Marks a member as having gone down just before the latest membership change.
 fn stop(member: &mut Member) {
     (member.is_responsive, member.matched) = (false, Some(LAST - 1));
 }
@@ -50,7 +50,7 @@ fn change(view: &MembershipView, at: usize, change: SeatChange) -> MembershipSte
 }
 
 #[test]
-fn a_settled_cluster_needs_no_step() {
+fn up_to_date_membership_needs_no_changes() {
     let view = view(3);
     assert_eq!(view.steps(), []);
     assert!(view.records.iter().all(|record| view.role_obstacle(record).is_none()));

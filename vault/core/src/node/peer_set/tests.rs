@@ -27,7 +27,7 @@ fn a_member_is_accepted_until_its_removal_is_committed() {
 }
 
 #[test]
-fn the_join_response_applies_until_the_log_catches_up() {
+fn join_peer_list_is_used_until_log_catches_up() {
     let mut peers = PeerSet::default();
     peers.set_joined(list(7, &[2, 3]));
     assert_eq!(accepted(&peers), [2, 3]);
@@ -38,7 +38,7 @@ fn the_join_response_applies_until_the_log_catches_up() {
 }
 
 #[test]
-fn peers_member_list_applies_until_the_log_catches_up() {
+fn list_from_peer_is_used_until_log_catches_up() {
     let mut peers = PeerSet::default();
     peers.set_joined(list(5, &[1, 2]));
     peers.offer(2, list(8, &[2, 3, 4]));
@@ -65,7 +65,7 @@ fn member_list_from_a_removed_peer_is_discarded() {
 }
 
 #[test]
-fn a_reply_from_an_unknown_key_proves_nothing() {
+fn reply_from_an_unknown_key_is_not_trusted() {
     let reply = |peer| {
         let reply = ProbeReply { addr: "a".into(), peer, ..ProbeReply::default() };
         ProbeReply { has_later_epoch: true, has_leader: true, ..reply }.trusted_part()

@@ -102,7 +102,7 @@ fn monitoring_period_starts_when_the_task_does() {
 }
 
 #[test]
-fn early_completion_fails_an_update_with_restart_always() {
+fn update_fails_if_long_running_task_exits_early() {
     use RestartCondition::{Always, Never, OnFailure};
     for (condition, progress) in
         [(Always, Progress::Paused), (OnFailure, Progress::Running), (Never, Progress::Running)]
@@ -120,8 +120,8 @@ fn early_completion_fails_an_update_with_restart_always() {
     }
 }
 
-/// A task that is created by the same command that starts an update was planned earlier, so it is
-/// not part of the update.
+/// If one command both creates a task and starts an update, the task was planned before the update
+/// and is not part of it.
 #[test]
 fn task_created_as_an_update_begins_is_not_monitored() {
     for (state, progress) in

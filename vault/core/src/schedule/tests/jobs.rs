@@ -96,7 +96,7 @@ fn global_job_does_not_rerun_on_a_returning_node() {
 }
 
 #[test]
-fn drained_job_task_moves_despite_restart_never() {
+fn draining_reschedules_job_task_even_if_restarts_disabled() {
     let restart = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let mut bench = Bench::with(2, ServiceSpec { restart, ..job(2, 0) });
     bench.converge(0);

@@ -133,7 +133,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.converge(4 * SECOND);
     let why = "no suitable node (the Docker Engine is not responding on 2 nodes)";
     assert_eq!(bench.obstacle().as_deref(), Some(why));
-    // Commands need no engine.
+    // A service that runs a command does not need a Docker Engine.
     let id = ServiceId::from_entropy([8; 17]);
     let command = ServiceSpec { replicas: 2, ..spec("command") };
     bench.apply(5 * SECOND, Action::Service(ServiceAction::Create(id, Box::new(command))));

@@ -20,7 +20,7 @@ impl Bench {
         }
     }
 
-    /// Starts the next task at second `secs`.
+    /// Starts the next task at time `secs`, in seconds.
     fn start(&mut self, secs: u64) -> TaskId {
         self.settle(secs * SECOND);
         let task = self.live()[0];
@@ -28,8 +28,8 @@ impl Bench {
         task
     }
 
-    /// Runs `count` tasks in a row, each for `run_secs`. Returns the second at which the next task
-    /// is due.
+    /// Runs `count` tasks in a row, each for `run_secs`. Returns the time at which the next task is
+    /// due, in seconds.
     fn runs(&mut self, count: usize, run_secs: u64, end: TaskState) -> u64 {
         (0..count).fold(0, |secs, _| {
             let task = self.start(secs);

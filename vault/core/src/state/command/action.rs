@@ -38,18 +38,20 @@ pub enum SecretAction {
     /// Creates the objects atomically.
     Create(Class, Vec<NewObject>),
     Remove(Class, ObjectId),
-    /// Adds the versions atomically, so tasks see either all new versions or all old ones.
+    /// Adds new versions to several objects atomically, so tasks see either all of the new versions
+    /// or none of them.
     Rotate(Class, Vec<NewVersion>),
     /// Activates the versions atomically.
     Activate(Class, Vec<(ObjectId, VersionRef)>),
     /// Atomically aborts each object's canary or, if there is none, makes its `previous` version
     /// current.
     Rollback(Class, Vec<ObjectId>),
-    /// Ends a canary with the result that the leader decided on.
+    /// Ends a canary and records whether the leader found that it passed or failed.
     EndCanary(Box<Decision>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
-    /// Records a read. The caller receives these secret versions once the entry is applied.
+    /// Records a read of these secret versions in the log. The caller receives the values once the
+    /// entry is applied.
     Read(Vec<(ObjectId, u32)>),
 }
 
@@ -58,8 +60,8 @@ pub enum SecretAction {
 pub enum ServiceAction {
     Create(ServiceId, Box<ServiceSpec>),
     Update(UpdateService),
-    /// Restores the previous spec, provided that the service has not changed since the caller saw
-    /// it.
+    /// Restores a service's previous spec, provided that the service has not changed since the
+    /// caller last read it.
     Rollback(ServiceId, Option<u64>),
     Remove(ServiceId),
     /// Applies the scheduler's decisions.
@@ -81,9 +83,9 @@ pub enum NodeAction {
     DescribeManager(NodeId, ManagerDescription),
     /// Records the description that a worker sends when it connects, and marks it as reachable.
     Describe(NodeId, Box<WorkerDescription>),
-    /// Retires a node's older keys once the node has authenticated with the given key, which must
-    /// be its newest.
-    EndFormerKeys(NodeId, KeyPin),
+    /// Removes a node's older keys from its record after the node has authenticated with the given
+    /// key. The given key must be the node's newest.
+    RetireOldKeys(NodeId, KeyPin),
     /// Allows a node to reconnect until the given Unix time, no matter how long ago its certificate
     /// expired.
     Reenroll(NodeId, u64),
@@ -104,19 +106,21 @@ pub enum NodeAction {
 /// A change to the data key or the unlock key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeysAction {
-    /// Asks the leader to generate a data key newer than this epoch's.
+    /// Asks the leader to generate a new data key with an epoch later than the given one.
     WantEpochAfter(Epoch),
-    /// Starts sealing values under this epoch.
+    /// Starts sealing new values with the data key of the given epoch.
     UseEpoch(UseEpoch),
-    /// Declares that nothing is sealed under an older epoch, so every manager can destroy the older
-    /// keys.
+    /// Records that no value is sealed under an epoch older than the given one, so every manager
+    /// can destroy the older data keys.
     DropEpochsBefore(Epoch),
     /// Stores values re-encrypted under a newer data key. Values that have since changed are
     /// skipped.
     Reseal(Vec<Resealed>),
-    /// Sets a pending unlock key unless autolock is already on; `None` turns autolock off.
+    /// Starts enabling autolock by storing a pending unlock key, unless autolock is already on.
+    /// `None` turns autolock off.
     SetAutolock(Option<Sealed>),
-    /// Sets a pending unlock key. Rejected if there is no active or pending key.
+    /// Starts an unlock key rotation by storing a pending key. Rejected if there is no active or
+    /// pending key to replace.
     RotateUnlockKey(Sealed),
     /// Activates the pending unlock key. Rejected if the given version is not the pending key's
     /// version.
@@ -152,8 +156,8 @@ pub enum ClusterAction {
 }
 
 impl Action {
-    /// Returns the version of each of the action's [objects](Self::objects), if it refers to them
-    /// by number.
+    /// Returns the version number that the action specifies for each of its
+    /// [objects](Self::objects). The list is empty if the action does not specify version numbers.
     pub fn versions(&self) -> Vec<u32> {
         if let Self::Secret(action) = self { action.versions() } else { Vec::new() }
     }
@@ -208,8 +212,9 @@ impl ServiceAction {
     fn objects(&self) -> Vec<ObjectId> {
         match self {
             Self::Rollback(id, _) | Self::Remove(id) => vec![id.object()],
-            // Include the granted objects, because a task can read them in ways that leave no audit
-            // record: through a template, or as files in memory.
+            // Include the secrets and configs granted to the service, because its tasks can read
+            // them without leaving an audit record, either through a template or as in-memory
+            // files.
             Self::Create(id, spec) | Self::Update(UpdateService { id, spec, .. }) => {
                 let granted = spec.task.grants.iter().map(|grant| grant.object);
                 [id.object()].into_iter().chain(granted).collect()
@@ -227,7 +232,7 @@ impl NodeAction {
             Self::Admit(node) => Some(node.id),
             Self::Update(update) => Some(update.id),
             Self::Renew(id, ..)
-            | Self::EndFormerKeys(id, _)
+            | Self::RetireOldKeys(id, _)
             | Self::Reenroll(id, _)
             | Self::RequestRenewal(id)
             | Self::ChangeSeat(id, ..)

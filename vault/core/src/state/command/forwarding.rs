@@ -6,9 +6,10 @@ use crate::node::seat::SeatChange;
 use crate::state::command::{KeysAction, NodeAction};
 
 impl Action {
-    /// Returns whether only the leader may propose this action. That applies to activating a new
-    /// data key, which the manager that generated it must send to the others before the log entry.
-    /// It also applies to the steps of a role change, which rely on the leader's heartbeats.
+    /// Returns whether only the leader may propose this action. One such action is activating a new
+    /// data key, because the manager that generated the key must send it to the other managers
+    /// before the log entry. The others are the steps of a role change, which rely on the leader's
+    /// heartbeats.
     pub fn is_leader_only(&self) -> bool {
         let Self::Node(NodeAction::ChangeSeat(_, _, change)) = self else {
             return matches!(self, Self::Keys(KeysAction::UseEpoch(_)));

@@ -16,7 +16,7 @@ use crate::state::table::LookupError;
 pub struct Applied {
     pub outcome: Outcome,
     pub events: Vec<Event>,
-    /// The audit details of the command's author, taken from the state before the command was
+    /// Details about the caller for the audit log, taken from the state before the command was
     /// applied.
     pub attribution: Option<Attribution>,
 }
@@ -38,8 +38,8 @@ pub struct RolledBack {
     pub id: ObjectId,
     pub from: u32,
     pub to: u32,
-    /// Set if the rollback aborted a canary. In that case only the canary tasks had version `from`,
-    /// and `to` was the current version all along.
+    /// Whether the rollback aborted a canary. If so, only the canary tasks had version `from`, and
+    /// the current version (`to`) did not change.
     pub was_canary: bool,
 }
 
@@ -61,7 +61,7 @@ pub enum Refusal {
     /// Hostnames are self-reported, so a node whose hostname resembles another node's name or ID
     /// must not be mistaken for that node.
     #[error("node {reference} is ambiguous: it matches {}. Use the node's ID instead", .nodes.join(" and "))]
-    NodesAlike { reference: String, nodes: Vec<String> },
+    AmbiguousNode { reference: String, nodes: Vec<String> },
     #[error("only root may {what}")]
     RootOnly { what: String },
     #[error("{kind} '{name}' is in use by the following {}: {}", services_word(.services), .services.join(", "))]
@@ -80,8 +80,9 @@ pub enum Refusal {
     /// retries, so callers do not see this error.
     #[error("the data key was rotated during the request")]
     OldKey,
-    /// A concurrent rotation took the version number that the value was sealed for. Retried like
-    /// `OldKey`, unless the caller asked to be told about conflicts.
+    /// A concurrent rotation already used the version number that this value was sealed with. The
+    /// manager retries as it does for `OldKey`, unless the caller asked for conflicts to be
+    /// reported.
     #[error("too many concurrent rotations: try again later")]
     NumberTaken,
     #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {name}")]
@@ -103,7 +104,7 @@ pub enum Refusal {
         others: u64,
     },
     #[error("{kind} '{name}' already has the maximum number of version labels")]
-    LabelsTooMany { kind: ObjectKind, name: SecretName },
+    TooManyLabels { kind: ObjectKind, name: SecretName },
     #[error("{kind} '{name}' appears more than once in the request")]
     NamedTwice { kind: ObjectKind, name: SecretName },
     #[error("attempting to demote the last manager of the swarm")]
@@ -113,7 +114,7 @@ pub enum Refusal {
     #[error(
         "node {id} is still being demoted: promote it once that has finished (see: coffer status)"
     )]
-    DemotionUnderWay { id: NodeId },
+    DemotionInProgress { id: NodeId },
     #[error("key {key} doesn't exist in node's labels")]
     NoLabel { key: String },
     #[error(
@@ -129,7 +130,7 @@ pub enum Refusal {
     #[error(
         "too many nodes: the limit for this role is {max}. Remove unused nodes with 'coffer node rm'. If you do not recognize them, rotate the token first: coffer swarm join-token --rotate worker"
     )]
-    NodesTooMany { max: usize },
+    TooManyNodes { max: usize },
     /// The node's role changed while its certificate was being issued. The node retries.
     #[error("the role of node {id} changed during the request")]
     RoleChanged { id: NodeId },
@@ -137,15 +138,15 @@ pub enum Refusal {
     #[error(
         "node {id} authenticated with a key that is no longer in its record. If its files were restored from an older copy, run 'coffer swarm leave --force' on it and join again (coffer node reenroll {id})"
     )]
-    KeyEnded { id: NodeId },
+    KeyRetired { id: NodeId },
     #[error("the key in the certificate request belongs to another node")]
     KeyTaken,
     /// The join token has expired, is used up or was revoked. A caller that presents it gets the
     /// same response as for an unknown token.
-    #[error("join token {id} is {standing}")]
-    TokenWorthless { id: TokenId, standing: JoinTokenStatus },
+    #[error("join token {id} is {status}")]
+    TokenInvalid { id: TokenId, status: JoinTokenStatus },
     #[error("the swarm already has the maximum of {max} join tokens: revoke some first")]
-    TokensTooMany { max: usize },
+    TooManyTokens { max: usize },
     #[error(
         "the manager join token is being rotated because a manager left: run \"coffer swarm join-token manager\" to get the new one"
     )]

@@ -76,7 +76,7 @@ fn admit(root: &mut Root, n: u8, role: Role) -> Action {
         raft_id: None,
         pins: vec![KeyPin([n; 32])],
         certificate,
-        certificate_end_secs: NOW_SECS + 90 * DAY_SECS,
+        certificate_expiry_secs: NOW_SECS + 90 * DAY_SECS,
         ..first().node
     })))
 }
@@ -106,7 +106,7 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     let renewal = IssuedCommand {
         pin: KeyPin([40; 32]),
         certificate: again.clone(),
-        end_secs: NOW_SECS + 90 * DAY_SECS,
+        expiry_secs: NOW_SECS + 90 * DAY_SECS,
         request: Vec::new(),
         role: Role::Worker,
         issuer: coffer_pki::rotation::Generation(1),
@@ -192,8 +192,8 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     state.run(5, at_secs(NOW_SECS + 2, Action::Node(NodeAction::Report(Vec::new()))));
     demote(&mut state, 5, node_id(3));
     assert_eq!(serials(&state), std::slice::from_ref(&manager));
-    let end_secs = NOW_SECS + 90 * DAY_SECS;
-    for (now_secs, count) in [(end_secs - 1, 2), (end_secs, 1)] {
+    let expiry_secs = NOW_SECS + 90 * DAY_SECS;
+    for (now_secs, count) in [(expiry_secs - 1, 2), (expiry_secs, 1)] {
         let mut late = state.clone();
         late.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
         assert_eq!(serials(&late).len(), count, "expired certificates need no revocation");
@@ -203,8 +203,8 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     both.sort();
     assert_eq!(serials(&state), both);
     let taken = state.issued().revoked().find(|(serial, _)| *serial == manager).unwrap().1;
-    assert_eq!(taken, Revoked { at_secs: NOW_SECS + 2, end_secs });
-    let late = end_secs + REMOVED_KEPT_SECS;
+    assert_eq!(taken, Revoked { at_secs: NOW_SECS + 2, expiry_secs });
+    let late = expiry_secs + REMOVED_KEPT_SECS;
     state.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
     assert!(serials(&state).is_empty());
 }
@@ -221,13 +221,13 @@ fn single_node_restore_revokes_other_nodes_certificates() {
 }
 
 #[test]
-fn full_revocation_list_keeps_the_latest_expiries() {
+fn full_revocation_list_keeps_certificates_that_expire_last() {
     let mut issued = Issued::default();
-    for end_secs in 1..=u64::try_from(REVOKED_KEPT).unwrap() + 2 {
-        let serial = end_secs.to_be_bytes().to_vec();
-        issued.insert_revoked(serial, Revoked { at_secs: 0, end_secs });
+    for expiry_secs in 1..=u64::try_from(REVOKED_KEPT).unwrap() + 2 {
+        let serial = expiry_secs.to_be_bytes().to_vec();
+        issued.insert_revoked(serial, Revoked { at_secs: 0, expiry_secs });
     }
     issued.revoke(Timestamp::default(), &first().node, None);
-    let least = issued.revoked().next().map(|(_, revoked)| revoked.end_secs);
+    let least = issued.revoked().next().map(|(_, revoked)| revoked.expiry_secs);
     assert_eq!((issued.revoked().count(), least), (REVOKED_KEPT, Some(3)));
 }

@@ -1,5 +1,5 @@
 //! Tests for the authorization of commands as they are applied. They cover vulnerabilities found in
-//! other vaults, and rights that are more powerful than they look.
+//! other secret managers, and rights that could be used to escalate privileges.
 
 mod files;
 mod logins;

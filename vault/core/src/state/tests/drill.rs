@@ -9,7 +9,7 @@ use crate::cluster::root::{Begin, RootRefusal, RotationStep};
 use crate::state::command::{ClusterAction, Issued, NodeAction};
 
 const PHASES: [Phase; 4] = [Phase::Prepared, Phase::Trusting, Phase::Reissuing, Phase::Retiring];
-/// More steps than a rotation needs in a small cluster.
+/// An upper bound on the number of steps that a root CA rotation takes in a small cluster.
 const STEPS_MAX: usize = 100;
 
 /// A simulated cluster whose leader drives a rotation and whose nodes follow its instructions.
@@ -36,7 +36,7 @@ impl Drill {
         let begin = Begin {
             id: 1,
             to: Generation(2),
-            manner: RotationMode::Careful,
+            mode: RotationMode::Careful,
             options: Options { grace_secs: 30, is_for_all: false },
             certificate: "new".into(),
             key: Some(sealed()),
@@ -68,7 +68,7 @@ impl Drill {
                 let issued = Issued {
                     pin: KeyPin([n; 32]),
                     certificate: "renewed".into(),
-                    end_secs: 2_000_000_000,
+                    expiry_secs: 2_000_000_000,
                     role,
                     request: Vec::new(),
                     issuer: self.state.cluster().unwrap().signer().generation,
@@ -77,7 +77,7 @@ impl Drill {
                     self.act(Action::Node(NodeAction::Renew(id, issued, None))),
                     Outcome::Done
                 );
-                self.act(Action::Node(NodeAction::EndFormerKeys(id, KeyPin([n; 32]))));
+                self.act(Action::Node(NodeAction::RetireOldKeys(id, KeyPin([n; 32]))));
             }
         }
         let heard = self.state.nodes().map(|node| (node.id, NodeStatus::Ready)).collect();
@@ -170,7 +170,7 @@ fn external_ca_works_with_or_without_local_root_key() {
     let change = Begin {
         id: 2,
         to: Generation(3),
-        manner: RotationMode::Compromised,
+        mode: RotationMode::Compromised,
         options: Options { grace_secs: 30, is_for_all: false },
         certificate: "outside".into(),
         key: None,

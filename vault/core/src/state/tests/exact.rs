@@ -171,7 +171,7 @@ fn change_indexes_track_the_last_relevant_entry() {
     assert_eq!(state.of_class(Class::Config).len(), state.configs().len());
 }
 
-/// The second node is inserted directly rather than through a command.
+/// This test inserts the second node directly into the state instead of applying a join command.
 #[test]
 fn placement_ignores_exited_tasks() {
     let (mut state, idle) = (with_task(), NodeId::from_entropy(entropy(3)));
@@ -226,7 +226,7 @@ fn with_all() -> State {
     state.run(7, at(70, Action::Cluster(ClusterAction::CreateToken(token))));
     state.wanted_epoch = Epoch(3);
     state.removed.insert(NodeId::from_entropy(entropy(6)), 9);
-    state.issued.insert_revoked(vec![1], Revoked { at_secs: 8, end_secs: 9 });
+    state.issued.insert_revoked(vec![1], Revoked { at_secs: 8, expiry_secs: 9 });
     state
 }
 
@@ -238,7 +238,7 @@ fn restored_state_equals_the_original() {
     parts.epochs(state.wanted_epoch(), state.oldest_epoch());
     parts.pending_actions(state.key_in_use().1, state.pending_actions());
     *parts.policy() = state.policy().clone();
-    state.removed_nodes().for_each(|(id, end_secs)| parts.removed_node(id, end_secs));
+    state.removed_nodes().for_each(|(id, expiry_secs)| parts.removed_node(id, expiry_secs));
     state.tokens().iter().for_each(|token| parts.token(Token::clone(token)));
     state.issued().revoked().for_each(|(serial, one)| parts.revoked(serial.to_vec(), one));
     parts.cluster(Cluster::clone(state.cluster().unwrap()));
@@ -281,7 +281,8 @@ fn duplicate_id_is_rejected() {
     assert_eq!(state.services().get(web.object()).unwrap().spec.name.as_str(), "web");
 }
 
-/// A leader that was paused keeps scheduling when it resumes, and its decisions reach the log.
+/// A former leader that was paused keeps scheduling when it resumes, so its decisions can reach the
+/// log alongside those of the new leader.
 #[test]
 fn competing_leaders_fill_a_slot_only_once() {
     let mut state = with_task();

@@ -1,4 +1,5 @@
-//! Tests for held versions: how holders are listed, what they protect, and when they are released.
+//! Tests for the versions that tasks hold: how their holders are listed, how they are protected
+//! from destruction, and when they are released.
 
 use super::*;
 use crate::node::Engine;
@@ -256,7 +257,7 @@ fn in_transit_version_is_held_until_nodes_catch_up() {
     assert_eq!(holders(&state), [held_by(1, "api", 1), held_by(1, "web", 2)]);
     let (api, web) = (|tasks| ("api".to_owned(), tasks), |tasks| ("web".to_owned(), tasks));
     assert_eq!(holders_of_2(&state), [api(1), web(2)]);
-    // An older report proves nothing about later changes.
+    // A report that predates the rotations does not show whether the task received version 2.
     state.run(7, at(30, report_at(4, 30, TaskState::Running, Some(vec![held(5, 1)]))));
     state.run(8, at(30, report_at(5, 31, TaskState::Running, Some(vec![held(5, 2)]))));
     assert_eq!(holders_of_2(&state), [api(1), web(2)]);
@@ -302,7 +303,7 @@ fn pruning_keeps_versions_that_may_be_in_transit() {
 }
 
 #[test]
-fn label_moves_are_dropped_with_their_version() {
+fn pruning_a_version_drops_its_label_history() {
     let mut state = with_secret();
     for number in [2, 3] {
         state.run(number.into(), at(30, rotate(vec![new_version(5, number)])));
@@ -327,7 +328,7 @@ fn versions_kept_for_an_unresponsive_node_are_capped() {
 }
 
 #[test]
-fn only_followed_labels_protect_a_version() {
+fn only_labels_that_tasks_follow_protect_a_version() {
     let mut state = with_secret();
     let blue = VersionLabel::parse("blue").unwrap();
     let label = |number| NewVersion { label: Some(blue.clone()), ..new_version(5, number) };

@@ -57,7 +57,7 @@ fn seat_change(state: &State, id: NodeId, change: SeatChange) -> Action {
     Action::Node(NodeAction::ChangeSeat(id, state.node(id).unwrap().raft_id.unwrap(), change))
 }
 
-/// Applies all three commands of a demotion, at one index.
+/// Applies all three commands of a demotion, using the same log index for each.
 pub(in crate::state) fn demote(state: &mut State, index: u64, id: NodeId) {
     let steps = [SeatChange::StartDemotion, SeatChange::FinishDemotion];
     let steps = steps.map(|step| seat_change(state, id, step));
@@ -79,7 +79,7 @@ pub(super) fn managers(count: u8) -> State {
 }
 
 #[test]
-fn only_managers_get_their_entry_index_as_raft_id() {
+fn only_managers_get_a_raft_id_from_log_index() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Manager)));
     state.run(8, at(20, admit(4, Role::Worker)));
@@ -148,7 +148,7 @@ fn node_stays_a_manager_until_demotion_finishes() {
     state.run(63, role(Role::Worker));
     assert_eq!(state.run(64, start), Outcome::Done);
     let refused = state.run(65, role(Role::Manager));
-    assert_eq!(refused, Outcome::Refused(Refusal::DemotionUnderWay { id }));
+    assert_eq!(refused, Outcome::Refused(Refusal::DemotionInProgress { id }));
     let refused = state.run(66, at(30, Action::Node(NodeAction::Remove(id, true))));
     assert!(matches!(refused, Outcome::Refused(_)), "{refused:?}");
     assert!(state.pending_actions().key_after_loss.is_none() && !state.has_removed(id, 3));
@@ -258,8 +258,8 @@ fn workers_cannot_use_slots_reserved_for_managers() {
     let open = NODES_MAX - NODES_FOR_MANAGERS;
     for (count, worker, manager) in [
         (open - 1, Ok(()), Ok(())),
-        (open, Err(Refusal::NodesTooMany { max: open }), Ok(())),
-        (NODES_MAX - 1, Err(Refusal::NodesTooMany { max: open }), Ok(())),
+        (open, Err(Refusal::TooManyNodes { max: open }), Ok(())),
+        (NODES_MAX - 1, Err(Refusal::TooManyNodes { max: open }), Ok(())),
     ] {
         let state = crowded(count);
         assert_eq!(state.check_node_limit(Role::Worker), worker, "{count}");
@@ -272,7 +272,7 @@ fn node_limit_is_exact() {
     let mut state = crowded(NODES_MAX - 1);
     assert!(matches!(state.run(10, at(20, admit(3, Role::Worker))), Outcome::Created(_)));
     let refused = state.run(11, at(20, admit(4, Role::Worker)));
-    assert_eq!(refused, Outcome::Refused(Refusal::NodesTooMany { max: NODES_MAX }));
+    assert_eq!(refused, Outcome::Refused(Refusal::TooManyNodes { max: NODES_MAX }));
 }
 
 #[test]
@@ -493,8 +493,14 @@ fn only_engines_store_their_latest_certificate_request() {
     state.run(61, at(22, admit(6, Role::Worker)));
     for (n, expected) in [(5, Some(Engine { request: vec![9] })), (6, None)] {
         let (pin, certificate, role) = (KeyPin([n + 50; 32]), "pem".into(), Role::Worker);
-        let issued =
-            Issued { pin, certificate, end_secs: 9, role, request: vec![9], issuer: Generation(1) };
+        let issued = Issued {
+            pin,
+            certificate,
+            expiry_secs: 9,
+            role,
+            request: vec![9],
+            issuer: Generation(1),
+        };
         let renewed = Action::Node(NodeAction::Renew(node_id(n), issued, Some(KeyPin([n; 32]))));
         assert_eq!(state.run(62, at(23, renewed)), Outcome::Done);
         assert_eq!(state.node(node_id(n)).unwrap().engine, expected, "{n}");
@@ -502,7 +508,7 @@ fn only_engines_store_their_latest_certificate_request() {
 }
 
 #[test]
-fn description_marks_worker_ready_and_repeats_are_ignored() {
+fn worker_description_marks_it_ready_and_is_idempotent() {
     let mut state = managers(2);
     state.run(60, at(22, admit(5, Role::Worker)));
     let machine = Machine { os: "linux".into(), ..Machine::default() };

@@ -8,10 +8,10 @@ use crate::id::TokenId;
 use crate::node::{Engine, Node};
 use crate::state::command::{ClusterAction, Issued, NodeAction, NodeUpdate};
 
-/// Returns a cluster with worker 3, whose certificate expires at `end_secs`.
-fn with_worker(end_secs: u64) -> State {
+/// Returns a cluster with worker 3, whose certificate expires at `expiry_secs`.
+fn with_worker(expiry_secs: u64) -> State {
     let mut state = cluster();
-    let worker = Node { certificate_end_secs: end_secs, ..node(3, Role::Worker) };
+    let worker = Node { certificate_expiry_secs: expiry_secs, ..node(3, Role::Worker) };
     state.run(6, at(20, Action::Node(NodeAction::Admit(Box::new(worker)))));
     state
 }
@@ -57,7 +57,7 @@ fn reenrollment_token_restores_a_workers_identity() {
     assert!(state.node(node_id(8)).is_none() && state.nodes().count() == 2);
     let other = Node { pins: vec![KeyPin([98; 32])], token, ..node(8, Role::Worker) };
     let used_up = state.run(12, at(24, Action::Node(NodeAction::Admit(Box::new(other)))));
-    assert!(matches!(used_up, Outcome::Refused(Refusal::TokenWorthless { .. })), "{used_up:?}");
+    assert!(matches!(used_up, Outcome::Refused(Refusal::TokenInvalid { .. })), "{used_up:?}");
     // If the node has since been promoted, the token cannot claim its identity.
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
@@ -75,7 +75,7 @@ fn reenrollment_records_the_workers_new_credentials() {
         level: Level(2),
         pins: vec![KeyPin([99; 32])],
         certificate: "new".into(),
-        certificate_end_secs: 200,
+        certificate_expiry_secs: 200,
         token: Some(TokenId::from_entropy(entropy(77))),
         engine: Some(Engine { request: vec![1] }),
         trust: NodeTrust { asked_secs: Some(7), ..NodeTrust::default() },
@@ -98,7 +98,7 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
     let issued = Issued {
         pin: KeyPin([key; 32]),
         certificate: String::new(),
-        end_secs: 500 * DAY,
+        expiry_secs: 500 * DAY,
         role,
         request: Vec::new(),
         issuer: coffer_pki::rotation::Generation(1),
@@ -108,10 +108,10 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
 
 #[test]
 fn downtime_past_certificate_expiry_is_detected_once() {
-    let woke = |state: &State| state.cluster().unwrap().roots.woke_secs;
+    let woke = |state: &State| state.cluster().unwrap().roots.resumed_at_secs;
     let woken = 400 * DAY;
     let mut state = with_worker(90 * DAY);
-    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
+    let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     let run = |state: &mut State, index, at, action| {
         state.run(index, Command { at, ..super::at(0, action) })
@@ -120,13 +120,13 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     assert_eq!(woke(&state), 0, "an expired worker does not imply cluster downtime");
     run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
     assert_eq!(woke(&state), woken);
-    // Later renewals do not count as another downtime.
+    // Later renewals must not be mistaken for a second cluster outage.
     run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
     assert_eq!(woke(&state), woken);
     // An operator re-enrolled this manager, which shows that the other managers were running all
     // along.
     let mut state = with_worker(90 * DAY);
-    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
+    let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
     state.run(9, Command { at: late(400), ..at(0, renew(4, 40, Role::Manager)) });

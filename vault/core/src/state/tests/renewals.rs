@@ -7,7 +7,7 @@ use super::*;
 use crate::state::command::{Issued, NodeAction};
 
 #[test]
-fn record_pins_the_two_newest_keys() {
+fn node_record_keeps_only_the_two_newest_keys() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Worker)));
     let renew = |n, role| {
@@ -15,7 +15,7 @@ fn record_pins_the_two_newest_keys() {
         let issued = Issued {
             pin: KeyPin([n; 32]),
             certificate,
-            end_secs: 9,
+            expiry_secs: 9,
             role,
             request: Vec::new(),
             issuer: Generation(1),
@@ -27,7 +27,7 @@ fn record_pins_the_two_newest_keys() {
     }
     let known = state.node(node_id(3)).unwrap();
     assert_eq!(known.pins, [KeyPin([10; 32]), KeyPin([11; 32])]);
-    assert_eq!((known.certificate.as_str(), known.certificate_end_secs), ("pem 11", 9));
+    assert_eq!((known.certificate.as_str(), known.certificate_expiry_secs), ("pem 11", 9));
     assert!(state.node_with_key(KeyPin([3; 32])).is_none(), "the oldest key is no longer accepted");
     assert_eq!(state.node_with_key(KeyPin([10; 32])).unwrap().id, node_id(3));
     let refused = state.run(9, at(20, renew(12, Role::Manager)));
@@ -46,7 +46,7 @@ fn key_in_use_survives_unfinished_renewals() {
         let issued = Issued {
             pin,
             certificate,
-            end_secs: 9,
+            expiry_secs: 9,
             role: Role::Worker,
             request: Vec::new(),
             issuer: Generation(1),
@@ -57,7 +57,7 @@ fn key_in_use_survives_unfinished_renewals() {
         assert_eq!(state.run(8, at(20, renew(3, n))), Outcome::Done);
         assert_eq!(pins(&state), [KeyPin([3; 32]), KeyPin([n; 32])]);
     }
-    let ended = Outcome::Refused(Refusal::KeyEnded { id: node_id(3) });
+    let ended = Outcome::Refused(Refusal::KeyRetired { id: node_id(3) });
     assert_eq!(
         state.run(9, at(20, renew(11, 13))),
         ended,
@@ -74,7 +74,7 @@ fn key_in_use_survives_unfinished_renewals() {
     assert_eq!(pins(&state), [KeyPin([14; 32])], "the same key again");
 
     assert_eq!(state.run(9, at(20, renew(14, 15))), Outcome::Done);
-    let used = |n| Action::Node(NodeAction::EndFormerKeys(node_id(3), KeyPin([n; 32])));
+    let used = |n| Action::Node(NodeAction::RetireOldKeys(node_id(3), KeyPin([n; 32])));
     assert_eq!(state.run(10, at(20, used(14))), Outcome::Done);
     assert_eq!(pins(&state), [KeyPin([14; 32]), KeyPin([15; 32])], "key 14 is not the newest");
     assert_eq!(state.run(10, at(20, used(15))), Outcome::Done);

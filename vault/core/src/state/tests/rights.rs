@@ -227,7 +227,7 @@ fn ambiguous_node_reference_lists_both_matches() {
         state.run(61, at(31, described(hostname, None)));
         let found = state.find_node(reference).map(|node| vec![node.id]);
         let found = found.unwrap_or_else(|refusal| {
-            let Refusal::NodesAlike { nodes, .. } = refusal else { panic!("{refusal}") };
+            let Refusal::AmbiguousNode { nodes, .. } = refusal else { panic!("{refusal}") };
             nodes
                 .iter()
                 .map(|node| NodeId::parse(node.split(' ').next().unwrap()).unwrap())

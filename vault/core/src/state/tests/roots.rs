@@ -27,7 +27,7 @@ fn begin(id: u64, to: u32) -> Begin {
     Begin {
         id,
         to: Generation(to),
-        manner: RotationMode::Careful,
+        mode: RotationMode::Careful,
         options: Options { grace_secs: 30, is_for_all: false },
         certificate: "new".into(),
         key: Some(key(9)),
@@ -177,8 +177,8 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     assert_eq!(renews(&state), [false, true]);
     let renew = |issuer| {
         let (pin, certificate, request) = (KeyPin([33; 32]), "pem 3".into(), Vec::new());
-        let (end_secs, role) = (9, Role::Manager);
-        let issued = Issued { pin, certificate, end_secs, role, request, issuer };
+        let (expiry_secs, role) = (9, Role::Manager);
+        let issued = Issued { pin, certificate, expiry_secs, role, request, issuer };
         Action::Node(NodeAction::Renew(node_id(3), issued, None))
     };
     let by_old = state.run(63, at(63, renew(OLD)));
@@ -190,7 +190,7 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
 }
 
 #[test]
-fn leader_renews_last_and_silent_nodes_are_skipped() {
+fn leader_renews_last_and_unresponsive_nodes_are_skipped() {
     let mut state = rotating(Phase::Reissuing);
     let heard = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
     state.run(62, at(62, heard(5, NodeStatus::Ready)));
@@ -242,7 +242,7 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         [&signing[..], &[enter(2, Retiring), RotationStep::Finish(2, Retiring, None)]].concat();
     let trusted =
         [enter(1, Trusting), RotationStep::Abort(1), RotationStep::Finish(2, Withdrawing, None)];
-    for (manner, steps, generation, last_rotation, denied) in [
+    for (mode, steps, generation, last_rotation, denied) in [
         (RotationMode::Careful, vec![RotationStep::Abort(1)], OLD, 1, vec![new_pin]),
         (RotationMode::Careful, trusted.to_vec(), OLD, 2, vec![new_pin]),
         (RotationMode::Careful, reversed, OLD, 2, vec![new_pin]),
@@ -256,19 +256,19 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         let mut state = State::default();
         state.run(1, at(10, Action::Cluster(ClusterAction::Create(first))));
         let (certificate, link) = (new.clone(), String::new());
-        let first = Begin { manner, certificate, link, ..begin(1, 2) };
+        let first = Begin { mode, certificate, link, ..begin(1, 2) };
         assert_eq!(take(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
         for (secs, step) in (3..).zip(steps) {
             assert_eq!(take(&mut state, secs, step.clone()), Outcome::Done, "{step:?}");
         }
         let roots = Roots { generation, last_used: NEW, last_rotation, denied, ..Roots::default() };
-        assert_eq!(state.cluster().unwrap().roots, roots, "{manner:?}");
-        assert_eq!(state.wanted_epoch(), Epoch(2), "{manner:?}");
+        assert_eq!(state.cluster().unwrap().roots, roots, "{mode:?}");
+        assert_eq!(state.wanted_epoch(), Epoch(2), "{mode:?}");
     }
 }
 
 #[test]
-fn rotation_phases_keep_the_cluster_version() {
+fn rotation_phases_do_not_bump_the_cluster_version() {
     let mut state = rotating(Phase::Prepared);
     let before = state.cluster().unwrap().meta.version_index;
     assert_eq!(take(&mut state, 62, RotationStep::Enter(1, Phase::Trusting)), Outcome::Done);

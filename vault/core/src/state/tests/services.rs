@@ -212,7 +212,7 @@ fn called(spec: &ServiceSpec, command: impl ToString) -> ServiceSpec {
 }
 
 #[test]
-fn old_specs_are_kept_while_in_use_or_previous() {
+fn old_specs_are_kept_for_running_tasks_and_rollback() {
     let mut state = with_service(Follow::default());
     let first = service(&state).spec.clone();
     for (index, spec, expected) in [

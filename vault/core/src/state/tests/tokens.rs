@@ -58,8 +58,8 @@ fn joined(n: u16) -> Outcome {
     Outcome::Created(vec![node(n, Role::Worker).id.object()])
 }
 
-fn worthless(n: u16, standing: JoinTokenStatus) -> Outcome {
-    Outcome::Refused(Refusal::TokenWorthless { id: token_id(n), standing })
+fn token_invalid(n: u16, status: JoinTokenStatus) -> Outcome {
+    Outcome::Refused(Refusal::TokenInvalid { id: token_id(n), status })
 }
 
 fn token(state: &State, n: u16) -> &Token {
@@ -77,13 +77,13 @@ fn with_token(ttl_secs: Option<u64>, uses_max: Option<u32>) -> State {
 #[test]
 fn token_expires_according_to_log_time() {
     let mut state = with_token(Some(10), None);
-    assert_eq!(token(&state, 1).ends_at, Some(Timestamp::from_nanos(10 * SECOND + 20)));
+    assert_eq!(token(&state, 1).expires_at, Some(Timestamp::from_nanos(10 * SECOND + 20)));
     assert_eq!(state.run(3, at(10 * SECOND + 19, join(1, Role::Manager, 1))), joined(1));
     let late = state.run(4, at(10 * SECOND + 20, join(2, Role::Manager, 1)));
-    assert_eq!(late, worthless(1, JoinTokenStatus::Expired));
+    assert_eq!(late, token_invalid(1, JoinTokenStatus::Expired));
     // A leader with a slow clock stamps an earlier time, but cluster time never goes backward.
     let early = state.run(5, at(20, join(3, Role::Manager, 1)));
-    assert_eq!(early, worthless(1, JoinTokenStatus::Expired));
+    assert_eq!(early, token_invalid(1, JoinTokenStatus::Expired));
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
 }
 
@@ -94,7 +94,7 @@ fn token_admits_no_more_nodes_than_its_use_limit() {
     let outcomes: Vec<_> =
         (0..1_000).map(|n| state.run(3, at(30, join(n, Role::Manager, 1)))).collect();
     for (n, outcome) in (0..).zip(&outcomes) {
-        let expected = if n < 10 { joined(n) } else { worthless(1, JoinTokenStatus::UsedUp) };
+        let expected = if n < 10 { joined(n) } else { token_invalid(1, JoinTokenStatus::UsedUp) };
         assert_eq!(*outcome, expected, "{n}");
     }
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (10, 11));
@@ -125,8 +125,8 @@ fn another_nodes_key_cannot_join_or_renew() {
     state.run(3, at(30, new(2, Role::Manager, None, None)));
     assert_eq!(state.run(4, at(30, join(1, Role::Manager, 1))), joined(1));
     let before = state.node(node(1, Role::Manager).id).cloned();
-    let standing = Action::Node(NodeAction::Admit(Box::new(node(1, Role::Manager))));
-    for action in [join(1, Role::Manager, 2), join(1, Role::Worker, 1), standing] {
+    let status = Action::Node(NodeAction::Admit(Box::new(node(1, Role::Manager))));
+    for action in [join(1, Role::Manager, 2), join(1, Role::Worker, 1), status] {
         assert_eq!(state.run(5, at(30, action)), Outcome::Refused(Refusal::KeyTaken));
     }
     assert_eq!(state.node(node(1, Role::Manager).id).cloned(), before);
@@ -135,7 +135,7 @@ fn another_nodes_key_cannot_join_or_renew() {
     let issued = Issued {
         pin,
         certificate,
-        end_secs: 9,
+        expiry_secs: 9,
         role: Role::Manager,
         request: Vec::new(),
         issuer: coffer_pki::rotation::Generation(1),
@@ -165,7 +165,7 @@ fn revoking_a_token_blocks_joins_but_keeps_nodes() {
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 1));
     assert_eq!(applied.events[0].name.as_ref(), "manager", "the event names the token's role");
     let refused = state.run(5, at(50, join(2, Role::Manager, 1)));
-    assert_eq!(refused, worthless(1, JoinTokenStatus::Revoked));
+    assert_eq!(refused, token_invalid(1, JoinTokenStatus::Revoked));
     assert!(state.node(node(1, Role::Manager).id).is_some());
     let applied = state.apply(6, at(60, Action::Cluster(ClusterAction::RevokeToken(token_id(1)))));
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 0));
@@ -220,7 +220,7 @@ fn token_limit_evicts_expired_tokens() {
             Outcome::Created(_)
         ));
     }
-    let full = Outcome::Refused(Refusal::TokensTooMany { max: TOKENS_MAX });
+    let full = Outcome::Refused(Refusal::TooManyTokens { max: TOKENS_MAX });
     assert_eq!(state.run(3, at(30, new(max, Role::Worker, None, None))), full);
     // The earliest expired token is evicted first, and only as many as necessary.
     let made = state.run(4, at(12 * SECOND, new(max, Role::Worker, None, None)));
@@ -322,7 +322,7 @@ fn action(state: &State, step: &TokenCommand) -> Action {
             let issued = Issued {
                 pin: pin_new,
                 certificate,
-                end_secs: 9,
+                expiry_secs: 9,
                 role,
                 request: Vec::new(),
                 issuer: coffer_pki::rotation::Generation(1),

@@ -61,7 +61,7 @@ fn only_one_updated_node_restarts_at_a_time() {
 }
 
 #[test]
-fn down_node_loses_its_turn_but_keeps_its_versions() {
+fn down_node_holds_versions_but_does_not_block_restarts() {
     let state = &mut rotated();
     assert!(report(state, 3, 2, Restart::Wanted));
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
@@ -97,7 +97,7 @@ fn volume_with_a_consumer_cannot_be_removed() {
 }
 
 #[test]
-fn volume_lags_until_its_node_lists_its_containers() {
+fn volume_counts_as_outdated_until_node_reports_containers() {
     let state = &mut rotated();
     let status = TaskStatus {
         state: TaskState::Running,

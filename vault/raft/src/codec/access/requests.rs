@@ -57,22 +57,22 @@ pub(in crate::codec) fn request_from(
     })
 }
 
-fn wanted_to(wanted: &RequestedGrant) -> stored::WantedRole {
-    stored::WantedRole {
+fn wanted_to(wanted: &RequestedGrant) -> stored::RequestedGrant {
+    stored::RequestedGrant {
         subject: wanted.subject.to_string(),
         role: wanted.role.to_string(),
         names: wanted.names.to_string(),
-        lasts_secs: wanted.lasts_secs,
+        duration_secs: wanted.duration_secs,
         reason: wanted.reason.as_str().to_owned(),
     }
 }
 
-fn wanted_from(wanted: stored::WantedRole) -> Result<RequestedGrant, CodecError> {
+fn wanted_from(wanted: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
     Ok(RequestedGrant {
         subject: subject_from(&wanted.subject)?,
         role: Role::parse(&wanted.role).map_err(|_| CodecError::Range { field: "role" })?,
         names: Names::parse(&wanted.names).map_err(|_| CodecError::Range { field: "names" })?,
-        lasts_secs: wanted.lasts_secs,
+        duration_secs: wanted.duration_secs,
         reason: Note::new(&wanted.reason),
     })
 }

@@ -53,7 +53,7 @@ fn steps() -> Vec<(&'static str, Action)> {
         ("access-remove", PolicyChange::Remove(group)),
     ];
     let root = Action::Cluster(ClusterAction::SetApiRoot(
-        ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former: true },
+        ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former_manager: true },
         false,
     ));
     let others = [
@@ -109,7 +109,7 @@ fn access_requests_and_batches_round_trip() {
     let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
     let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
     let (role, names, reason) = (Role::Reader, Names::all(), Note::new("why"));
-    let wanted = RequestedGrant { subject: alice.clone(), role, names, lasts_secs: 60, reason };
+    let wanted = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
     let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
     let batch = Batch {
         index: 7,

@@ -22,12 +22,12 @@ fn cluster_settings_round_trip() {
 #[test]
 fn backup_schedule_round_trips() {
     let PendingBackup { node, at } = asked();
-    let failed = FailedBackup { node, at, reason: "no room".into(), in_a_row: 3 };
+    let failed = FailedBackup { node, at, reason: "no room".into(), consecutive: 3 };
     let backups = Backups {
         schedule: Some(schedule()),
         set_at: at,
-        asked: Some(asked()),
-        made: Some(CompletedBackup { node, at, index: 7, bytes: 900 }),
+        pending: Some(asked()),
+        completed: Some(CompletedBackup { node, at, index: 7, bytes: 900 }),
         failed: Some(failed),
     };
     let cluster = Cluster { backups, ..create_cluster().cluster };
@@ -48,7 +48,7 @@ fn locked_cluster_round_trips() {
 
 #[test]
 fn certificate_revocation_survives_snapshot() {
-    let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, end_secs: 9 };
+    let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, expiry_secs: 9 };
     let record = stored::snapshot_record::Record::Revoked(revoked);
     let mut restoring = StateBuilder::default();
     restore(record.clone(), &mut restoring).unwrap();

@@ -24,7 +24,7 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
         ("create-token", Action::Cluster(ClusterAction::CreateToken(new_token()))),
         ("create-token-bound", Action::Cluster(ClusterAction::CreateToken(bound_token()))),
         ("revoke-token", Action::Cluster(ClusterAction::RevokeToken(token_id()))),
-        ("end-former-keys", Action::Node(NodeAction::EndFormerKeys(node, KeyPin([5; 32])))),
+        ("end-former-keys", Action::Node(NodeAction::RetireOldKeys(node, KeyPin([5; 32])))),
         ("request-renewal", Action::Node(NodeAction::RequestRenewal(node))),
         ("let-return", Action::Node(NodeAction::Reenroll(node, 1_900_000_000))),
         ("place-manager", Action::Node(NodeAction::DescribeManager(node, workers::place()))),

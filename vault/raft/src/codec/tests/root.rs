@@ -14,7 +14,7 @@ fn begin() -> Begin {
     Begin {
         id: 7,
         to: Generation(2),
-        manner: RotationMode::Careful,
+        mode: RotationMode::Careful,
         options: OPTIONS,
         certificate: "new".into(),
         key: Some(sealed(15)),
@@ -63,7 +63,7 @@ fn cluster_round_trips_during_root_rotation() {
         id,
         from,
         to,
-        manner: RotationMode::Reversed,
+        mode: RotationMode::Reversed,
         phase: Phase::Reissuing,
         since_secs: 9,
     };
@@ -79,7 +79,7 @@ fn cluster_round_trips_during_root_rotation() {
         links: vec!["a".into(), "b".into()],
         denied: vec![KeyPin([4; 32])],
         lifetime_secs: Some(7_200),
-        woke_secs: 8,
+        resumed_at_secs: 8,
         external: external(),
     };
     let cluster = Cluster { roots, root_key: None, ..create_cluster().cluster };
@@ -98,8 +98,8 @@ fn cluster_round_trips_during_root_rotation() {
 #[test]
 fn node_trust_round_trips() {
     let (issuer, ack) = (Generation(2), Some(ACK));
-    let (asked_secs, heard_secs, returns_until_secs) = (Some(5), 6, 7);
-    let trust = NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs };
+    let (asked_secs, heard_secs, rejoin_deadline_secs) = (Some(5), 6, 7);
+    let trust = NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs };
     let node = Node { trust, ..whole_node() };
     assert_eq!(node::node_from(node::node_to(&node)).unwrap(), node);
     assert!(node::node_to(&whole_node()).trust.is_none(), "the default is not stored");

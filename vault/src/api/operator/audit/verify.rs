@@ -123,17 +123,17 @@ async fn verify_one(
         }
     };
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
-    let (reports, now) = (reports.as_chunks::<3>().0, (keep_secs, manager.now()));
+    let (reports, now) = (reports.as_chunks::<3>().0, manager.now());
     for log in Log::ALL {
         let compared = known.iter().zip(reports);
         let losses = compared.flat_map(|((chains, at), reports)| {
-            log.of(reports).losses(log, (log.of(chains), *at), now)
+            log.of(reports).losses(log, log.of(chains), *at, keep_secs, now)
         });
         let problems: Vec<String> =
             losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
         let is_found =
-            |one: &Finding| (one.node, one.log) == (node.id, log) && one.is_recent(now.1.secs());
-        let whole = problems.is_empty()
+            |one: &Finding| (one.node, one.log) == (node.id, log) && one.is_recent(now.secs());
+        let is_intact = problems.is_empty()
             && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_found));
         let Chain { first, first_at, head, .. } =
             reports.first().map(|three| log.of(three).chain).unwrap_or_default();
@@ -144,7 +144,7 @@ async fn verify_one(
             first,
             first_at: nanos(first_at),
             last: head.number,
-            whole,
+            is_intact,
             node: node.id.to_string(),
         });
         answer.problems.extend(problems);

@@ -66,10 +66,10 @@ fn expired_ca_rejects_all_clients() {
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();
-    let end_secs = files.ca_end_secs;
-    assert!(files.reload_if_changed(end_secs).is_none_or(|found| found.present.is_some()));
-    assert!(files.reload_if_changed(end_secs + 1).unwrap().present.is_none());
+    let expiry_secs = files.ca_end_secs;
+    assert!(files.reload_if_changed(expiry_secs).is_none_or(|found| found.present.is_some()));
+    assert!(files.reload_if_changed(expiry_secs + 1).unwrap().present.is_none());
     // The daemon still starts, because its tasks do not need the CA.
-    let (_, found) = Files::open(paths, end_secs + 1).unwrap();
+    let (_, found) = Files::open(paths, expiry_secs + 1).unwrap();
     assert!(found.present.is_none());
 }

@@ -144,7 +144,7 @@ fn only_access_changes_invalidate_a_plan() {
 }
 
 #[test]
-fn team_lead_applies_only_within_their_scope() {
+fn team_lead_can_apply_policy_only_within_their_scope() {
     let mut world = shop();
     let (all, own) = (world.export(None), world.export(Some("lead")));
     assert!(
@@ -205,7 +205,7 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
     );
     let plan = world.plan(None, &file.replace("identity bot", "")).unwrap();
     assert!(
-        plan.changes[0].takes_away
+        plan.changes[0].reduces_access
             && plan.notes[0].contains("permanently revokes its tokens: abababababab"),
         "{plan:?}"
     );
@@ -257,7 +257,7 @@ fn plan_lists_affected_objects_and_omits_existing_rights() {
 }
 
 #[test]
-fn apply_must_fit_in_the_audit_log() {
+fn plan_too_large_for_audit_log_is_rejected() {
     let world = World::of(&[]);
     let file = |count, width| {
         world.export(None)

@@ -35,7 +35,8 @@ fn ssh_keys_and_sessions_cannot_change_owner() {
 
 #[test]
 fn session_ends_on_logout_revocation_or_expiry() {
-    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
+    let root =
+        ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
     for ending in [

@@ -75,7 +75,8 @@ fn token_login(session: &str, secret: &str, from: &str) -> Action {
 
 #[test]
 fn pipeline_session_ends_on_logout_revocation_or_expiry() {
-    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
+    let root =
+        ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former_manager: false };
     let suspend = |is| change("ci", |ci| ci.is_suspended = Some(is));
     for ending in [
         vec![Action::Access(PolicyChange::Logout(key_of("job")))],

@@ -1,5 +1,5 @@
 //! Property tests over random histories of grants, group changes and logins. They also verify that
-//! each property detects its planted bug.
+//! each property fails when the corresponding bug is deliberately enabled.
 
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -74,8 +74,8 @@ impl std::fmt::Debug for World {
     }
 }
 
-/// Returns everything that a session may do, now and after each expiry time. This follows the
-/// specification, independently of `Rights`.
+/// Returns everything that a session should be allowed to do, now and after each expiry time. This
+/// is a reference implementation that does not use `Rights`.
 fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static str)> {
     let rights = world.rights(session);
     let Some(identity) = rights.identity().filter(|one| !one.is_suspended) else {
@@ -363,19 +363,19 @@ fn policy_file_assertions_agree_with_the_cluster() {
 #[test]
 fn access_explanations_agree_with_command_outcomes() {
     assert_eq!(check_explanations(None), Ok(()));
-    assert!(check_explanations(Some(Bug::FoldForgotten)).is_err());
+    assert!(check_explanations(Some(Bug::CaseFoldingSkipped)).is_err());
 }
 
 #[test]
 fn changing_a_service_requires_use_of_its_secrets() {
     assert_eq!(check_use_required(None), Ok(()));
-    assert!(check_use_required(Some(Bug::UseOfNewGrantsAlone)).is_err());
+    assert!(check_use_required(Some(Bug::UseCheckedOnlyForNewGrants)).is_err());
 }
 
 #[test]
 fn command_fails_if_right_is_revoked_before_apply() {
     assert_eq!(check_revocation(None), Ok(()));
-    assert!(check_revocation(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
+    assert!(check_revocation(Some(Bug::RightsNotRecheckedAtApply)).is_err());
 }
 
 #[test]

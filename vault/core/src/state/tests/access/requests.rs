@@ -5,14 +5,14 @@ use crate::access::{Decision, Login, RequestChange, RequestedGrant, Verdict};
 use crate::audit::attribution::Note;
 use crate::limits::IDENTITY_REQUESTS_MAX;
 
-fn asking_for(id: &str, text: &str, lasts_secs: u64, reason: &str) -> Action {
+fn asking_for(id: &str, text: &str, duration_secs: u64, reason: &str) -> Action {
     let Binding { subject, role, names, .. } = binding(text, FOREVER);
-    let wanted = RequestedGrant { subject, role, names, lasts_secs, reason: Note::new(reason) };
+    let wanted = RequestedGrant { subject, role, names, duration_secs, reason: Note::new(reason) };
     Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), wanted)))
 }
 
-pub(super) fn asking(id: &str, text: &str, lasts_secs: u64) -> Action {
-    asking_for(id, text, lasts_secs, "incident 7")
+pub(super) fn asking(id: &str, text: &str, duration_secs: u64) -> Action {
+    asking_for(id, text, duration_secs, "incident 7")
 }
 
 pub(super) fn closing(id: &str, verdict: Verdict, by: Option<&str>) -> Action {
@@ -138,7 +138,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
 }
 
 #[test]
-fn requests_are_personal_immutable_and_limited() {
+fn invalid_modified_or_excessive_access_requests_are_rejected() {
     let mut world = waiting();
     for (action, expected) in [
         (asking("r", "ci admin *", 600), "cannot be changed"),

@@ -75,7 +75,7 @@ fn task_count_is_weighted_by_spec_size() {
 }
 
 #[test]
-fn cost_grows_with_objects_and_holders() {
+fn command_cost_grows_with_affected_objects_and_tasks() {
     let state = shop().state;
     let rotate = |name| {
         Action::Secret(SecretAction::Rotate(
