@@ -80,7 +80,7 @@ mod tests {
         }
     }
 
-    // Case 37.
+    // Covers case 37 in docs/attacks.md.
     #[test]
     fn request_is_wiped_once_on_drop() {
         let wipes = Cell::new(0);

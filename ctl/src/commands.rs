@@ -130,7 +130,9 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
             swarm::join_token(host, &role.unwrap_or_default(), rotate, quiet, format).await
         }
         SwarmCommand::Update(args) => swarm::update(host, args).await,
-        SwarmCommand::UnlockKey { quiet, rotate, format } => lock::unlock_key(host, rotate, quiet, format).await,
+        SwarmCommand::UnlockKey { quiet, rotate, format } => {
+            lock::unlock_key(host, rotate, quiet, format).await
+        }
         SwarmCommand::Unlock => lock::unlock(host).await,
         SwarmCommand::Ca(args) => ca::run(host, args).await,
         SwarmCommand::RotateKeys { detach } => keys::rotate(host, detach).await,

@@ -114,7 +114,7 @@ impl Borrow<str> for FileName {
 mod tests {
     use super::*;
 
-    // Case 3.
+    // Covers case 3 in docs/attacks.md.
     #[test]
     fn invalid_file_names_are_rejected() {
         let long = "n".repeat(256);

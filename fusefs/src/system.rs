@@ -483,7 +483,7 @@ mod tests {
             // Write to stderr directly, because the test harness hides the output of passing tests.
             let line =
                 "SKIPPED: process_can_be_killed_during_its_own_lookup: needs root and FUSE\n";
-            return std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).unwrap();
+            return io::Write::write_all(&mut io::stderr(), line.as_bytes()).unwrap();
         }
         let test = "system::tests::process_can_be_killed_during_its_own_lookup";
         let mut child = Command::new(std::env::current_exe().unwrap())

@@ -108,7 +108,7 @@ mod tests {
         bodies.pop().unwrap()
     }
 
-    // Case C65.
+    // Covers case C65 in docs/attacks.md.
     #[test]
     fn crl_lists_revoked_serials_and_is_signed_by_root() {
         let root = Root::new();

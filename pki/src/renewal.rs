@@ -55,7 +55,7 @@ mod tests {
         }
     }
 
-    // Case C69.
+    // Covers case C69 in docs/attacks.md.
     #[test]
     fn renewals_are_spread_evenly() {
         let mut counts = [0_u32; 30];

@@ -103,7 +103,7 @@ fn rows() -> Vec<Row> {
     ]
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn decoding_stays_within_the_memory_limit() {
     let start = kib("VmRSS:");

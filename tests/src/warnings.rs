@@ -55,7 +55,7 @@ pub const WARNINGS: &[Warning] = &[
     urgent(
         "this manager was removed from the cluster",
         &["CofferLeftBehind"],
-        "removal_reported_by_one_peer_warns_but_keeps_files",
+        "manager_warns_but_keeps_state_after_unconfirmed_removal",
     ),
     urgent(
         "the managers at {one} and {other} each report that the other was removed",

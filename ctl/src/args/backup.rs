@@ -131,7 +131,7 @@ pub(crate) struct UpdateSwarmArgs {
     /// Number of scheduled backups to keep
     #[arg(long, value_name = "N")]
     pub(crate) backup_keep: Option<u32>,
-    /// Public age key to encrypt scheduled backups to (repeatable; replaces the current list)
+    /// Encrypt scheduled backups to this age public key (repeatable; replaces the current list)
     #[arg(long, value_name = "AGE1...")]
     pub(crate) backup_recipient: Vec<String>,
     /// Absolute path of the backup directory on each manager

@@ -48,7 +48,7 @@ pub(crate) enum RequestCommand {
     Requests(ListArgs),
     /// Approve a request and grant the role
     #[command(
-        after_help = "You must be an admin on the requested names for the whole duration, and you cannot approve your own request. Root has no identity, so it must use 'coffer access grant' instead.\n\nExample:\n  coffer access approve ID"
+        after_help = "You need the admin role on every name that the request covers, and your role must last as long as the requested access. You cannot approve your own request. Root has no identity, so it must use 'coffer access grant' instead.\n\nExample:\n  coffer access approve ID"
     )]
     Approve {
         /// Do not ask for confirmation (required without a terminal)

@@ -50,7 +50,9 @@ pub(crate) enum BackupError {
     Empty { file: String },
     #[error("{file} is not text")]
     NotText { file: String },
-    #[error("the passphrase is missing: pass --passphrase-file, or run this in a terminal. To use a key instead, pass --recipient to save a backup or --identity to read one")]
+    #[error(
+        "the passphrase is missing: pass --passphrase-file, or run this in a terminal. To use a key instead, pass --recipient to save a backup or --identity to read one"
+    )]
     NoPassphrase,
     #[error("cannot read both the backup and its key from standard input")]
     StdinTwice,

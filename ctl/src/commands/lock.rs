@@ -109,7 +109,12 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
 }
 
 /// Shows the unlock key, and activates it if it is pending.
-pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool, format: JsonArgs) -> Result<(), Failure> {
+pub(crate) async fn unlock_key(
+    host: &Host,
+    rotate: bool,
+    quiet: bool,
+    format: JsonArgs,
+) -> Result<(), Failure> {
     let quiet = quiet || format.is_json();
     let client = Client::connect(host).await?;
     let UnlockKeys { active, pending } =
@@ -207,7 +212,7 @@ fn one_line(mut input: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
 mod tests {
     use super::*;
 
-    // Case 34.
+    // Covers case 34 in docs/attacks.md.
     #[test]
     fn key_input_is_one_line_of_limited_length() {
         for (input, expected) in [(&b"key\nrest"[..], &b"key"[..]), (b"key", b"key"), (b"", b"")] {

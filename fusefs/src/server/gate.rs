@@ -289,7 +289,7 @@ mod tests {
         assert_eq!(gate.tree().read(second, 0, 1, false).err(), Some(FsError::Revoked));
     }
 
-    // Case D24.
+    // Covers case D24 in docs/attacks.md.
     #[test]
     fn invisible_caller_is_denied() {
         let (gate, _, top, caller) = gate();

@@ -150,7 +150,7 @@ mod tests {
         assert!(watches.open(1000, id(2), 0), "the limit should apply to each task separately");
     }
 
-    // Case 54.
+    // Covers case 54 in docs/attacks.md.
     #[test]
     fn greedy_tasks_cannot_exhaust_the_watches() {
         let watches = Watches::default();

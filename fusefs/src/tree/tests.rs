@@ -168,7 +168,7 @@ fn rotation_affects_only_new_opens() {
     assert_eq!(bytes(&tree, old), Err(FsError::Revoked));
 }
 
-// Case 50.
+// Covers case 50 in docs/attacks.md.
 #[test]
 fn memory_for_old_open_versions_is_limited() {
     let mut tree = tree();

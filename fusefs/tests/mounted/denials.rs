@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::{MountedSubtree, Recorder, can_mount, errno, file, fresh_id, path_in, started};
 
-// Cases 63, D49.
+// Covers cases 63, D49 in docs/attacks.md.
 #[test]
 fn all_write_operations_are_rejected() {
     if !can_mount() {
@@ -104,7 +104,7 @@ impl OpenObserver for PanickingObserver {
     }
 }
 
-// Cases D9, D30.
+// Covers cases D9, D30 in docs/attacks.md.
 #[test]
 fn open_fails_if_it_cannot_be_audited() {
     if !can_mount() {

@@ -59,7 +59,7 @@ impl Drop for Namespace {
     }
 }
 
-// Cases 62, D17.
+// Covers cases 62, D17 in docs/attacks.md.
 #[test]
 fn only_admitted_and_nested_namespaces_can_open_files() {
     if !can_mount() {
@@ -92,7 +92,7 @@ fn only_admitted_and_nested_namespaces_can_open_files() {
     assert_eq!(outcomes, [yes, yes, yes, no, no, no]);
 }
 
-// Case D27.
+// Covers case D27 in docs/attacks.md.
 #[test]
 fn file_permissions_apply_inside_the_namespace() {
     if !can_mount_as_host_root() {
@@ -164,7 +164,7 @@ fn attached_subtree_is_restricted_and_hidden_from_host() {
     }
 }
 
-// Case D23.
+// Covers case D23 in docs/attacks.md.
 #[test]
 fn subtree_cannot_reach_other_subtrees() {
     if !can_mount() {
@@ -191,7 +191,7 @@ fn subtree_cannot_reach_other_subtrees() {
     assert!(seen.contains("fusefs-"), "`..` should lead to the parent of the mount point");
 }
 
-// Case D50.
+// Covers case D50 in docs/attacks.md.
 #[test]
 fn hidden_root_is_accessible_only_to_the_daemon() {
     if !can_mount() {
@@ -209,7 +209,7 @@ fn hidden_root_is_accessible_only_to_the_daemon() {
     assert!(output.stdout.is_empty());
 }
 
-// Cases 67, D33.
+// Covers cases 67, D33 in docs/attacks.md.
 #[test]
 fn withdrawal_invalidates_private_mappings() {
     if !can_mount() {
@@ -241,7 +241,7 @@ fn withdrawal_invalidates_private_mappings() {
     assert!(!child.wait().unwrap().success());
 }
 
-// Cases D16, D42.
+// Covers cases D16, D42 in docs/attacks.md.
 #[test]
 fn forged_file_handle_is_rejected() {
     if !can_mount_as_host_root() {
@@ -304,7 +304,7 @@ fn mounts_of_a_subtree_are_independent() {
     system.stop().unwrap();
 }
 
-// Case D45.
+// Covers case D45 in docs/attacks.md.
 #[test]
 fn exclusive_superblock_denies_other_users_including_root() {
     if !can_mount_as_host_root() {
@@ -341,7 +341,7 @@ fn exclusive_superblock_denies_other_users_including_root() {
     published.system.stop().unwrap();
 }
 
-// Case D15.
+// Covers case D15 in docs/attacks.md.
 #[test]
 fn file_system_detects_an_external_abort() {
     if !can_mount_as_host_root() {
@@ -354,7 +354,7 @@ fn file_system_detects_an_external_abort() {
     wait_until("the file system has stopped", || published.system.is_closed());
 }
 
-// Cases 66, D18, D19.
+// Covers cases 66, D18, D19 in docs/attacks.md.
 #[test]
 fn passed_descriptor_is_readable_until_revoked() {
     if !can_mount() {
@@ -389,7 +389,7 @@ fn flood(published: &MountedSubtree, is_over: &AtomicBool) {
 
 /// While one task floods the file system with requests, other tasks should see no more latency than
 /// they would on any busy machine.
-// Case D21.
+// Covers case D21 in docs/attacks.md.
 #[test]
 fn request_flood_does_not_starve_other_tasks() {
     if !can_mount() {

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use crate::{can_mount, can_mount_as_host_root, file, path_in};
 
-// Case D28.
+// Covers case D28 in docs/attacks.md.
 #[test]
 fn ram_files_keep_metadata_and_are_read_only() {
     if !can_mount_as_host_root() {

@@ -32,7 +32,7 @@ fn file_has_expected_contents_mode_owner_and_mtime() {
     assert_eq!((metadata.mtime(), metadata.mtime_nsec()), (1_700_000_000, 123_456_789));
 }
 
-// Case D35.
+// Covers case D35 in docs/attacks.md.
 #[test]
 fn directory_lists_only_its_files_in_order() {
     if !can_mount() {
@@ -48,7 +48,7 @@ fn directory_lists_only_its_files_in_order() {
     assert!(listed.is_sorted());
 }
 
-// Cases D22, D29, D37.
+// Covers cases D22, D29, D37 in docs/attacks.md.
 #[test]
 fn missing_and_overlong_names_return_errors() {
     if !can_mount() {
@@ -65,7 +65,7 @@ fn missing_and_overlong_names_return_errors() {
     assert_eq!(published.read("other"), Ok(b"here".to_vec()));
 }
 
-// Cases 65, D34.
+// Covers cases 65, D34 in docs/attacks.md.
 #[test]
 fn large_file_supports_random_access() {
     if !can_mount() {
@@ -120,7 +120,7 @@ fn statfs_reports_size_and_file_count() {
     assert_eq!((stats.f_blocks, stats.f_bfree, stats.f_files, stats.f_namemax), (2, 0, 2, 255));
 }
 
-// Cases 64, D32.
+// Covers cases 64, D32 in docs/attacks.md.
 #[test]
 fn rotation_updates_paths_but_not_open_descriptors() {
     if !can_mount() {
@@ -141,7 +141,7 @@ fn rotation_updates_paths_but_not_open_descriptors() {
     assert_eq!(published.read("token"), Ok(b"first".to_vec()));
 }
 
-// Case 64.
+// Covers case 64 in docs/attacks.md.
 #[test]
 fn data_directory_descriptor_gives_a_consistent_snapshot() {
     if !can_mount() {
@@ -162,7 +162,7 @@ fn data_directory_descriptor_gives_a_consistent_snapshot() {
     }
 }
 
-// Cases 64, D31.
+// Covers cases 64, D31 in docs/attacks.md.
 #[test]
 fn concurrent_reader_never_sees_torn_or_stale_data() {
     if !can_mount() {
@@ -205,7 +205,7 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
     });
 }
 
-// Cases 66, D37.
+// Covers cases 66, D37 in docs/attacks.md.
 #[test]
 fn revocation_immediately_fails_open_descriptors() {
     if !can_mount() {
@@ -248,7 +248,7 @@ fn withdrawal_immediately_fails_open_descriptors() {
     assert_eq!(again.kind(), std::io::ErrorKind::NotFound);
 }
 
-// Case D15.
+// Covers case D15 in docs/attacks.md.
 #[test]
 fn stopping_the_file_system_fails_all_mounts() {
     if !can_mount_as_host_root() {

@@ -292,7 +292,7 @@ fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
     tree
 }
 
-// Cases 63, 65, 69, D34, D48, D49.
+// Covers cases 63, 65, 69, D34, D48, D49 in docs/attacks.md.
 #[test]
 fn system_calls_behave_as_on_tmpfs() {
     if !can_mount_as_host_root() {

@@ -67,7 +67,7 @@ fn events_file_is_readable_but_not_listed() {
 }
 
 /// Applications that watch their files detect a rotation by the rename that replaces `..data`.
-// Case D36.
+// Covers case D36 in docs/attacks.md.
 #[test]
 fn inotify_sees_ram_file_rotation_as_a_rename() {
     if !can_mount_as_host_root() {

@@ -42,7 +42,7 @@ fn body(pem: &str) -> Vec<u8> {
     pem::blocks(pem, KIND).unwrap().remove(0)
 }
 
-// Cases C1, C2, C3, C4.
+// Covers cases C1, C2, C3, C4 in docs/attacks.md.
 #[test]
 fn only_the_public_key_is_used() {
     let root = Root::new();
@@ -71,7 +71,7 @@ fn generated_csr_is_valid_and_contains_only_the_key() {
     assert_eq!((about.subject.iter().count(), about.attributes().len()), (0, 0));
 }
 
-// Cases C5, C6, C7, C8.
+// Covers cases C5, C6, C7, C8 in docs/attacks.md.
 #[test]
 fn unsupported_keys_and_algorithms_are_rejected() {
     for ((name, pem), expected) in [
@@ -90,7 +90,7 @@ fn unsupported_keys_and_algorithms_are_rejected() {
     }
 }
 
-// Cases C5, C6, C7, C8.
+// Covers cases C5, C6, C7, C8 in docs/attacks.md.
 #[test]
 fn off_curve_points_are_rejected() {
     let plain = body(vector!("plain").1);
@@ -105,7 +105,7 @@ fn off_curve_points_are_rejected() {
     }
 }
 
-// Cases C9, C10.
+// Covers cases C9, C10 in docs/attacks.md.
 #[test]
 fn malformed_framing_and_trailing_data_are_rejected() {
     let pem = make(&new_key()).unwrap();
@@ -138,7 +138,7 @@ fn malformed_framing_and_trailing_data_are_rejected() {
     }
 }
 
-// Cases C5, C6, C7, C8.
+// Covers cases C5, C6, C7, C8 in docs/attacks.md.
 #[test]
 fn changing_any_byte_invalidates_the_csr() {
     let der = body(&make(&new_key()).unwrap());
@@ -149,7 +149,7 @@ fn changing_any_byte_invalidates_the_csr() {
     }
 }
 
-// Cases C9, C10.
+// Covers cases C9, C10 in docs/attacks.md.
 #[test]
 fn attributes_are_ignored_but_version_is_checked() {
     let key = new_key();
@@ -165,7 +165,7 @@ fn attributes_are_ignored_but_version_is_checked() {
     }
 }
 
-// Cases C9, C10.
+// Covers cases C9, C10 in docs/attacks.md.
 #[test]
 fn size_is_checked_before_parsing() {
     let key = new_key();

@@ -44,7 +44,7 @@ fn dns(params: &mut CertificateParams, name: &str) {
     params.subject_alt_names.push(SanType::DnsName(name.try_into().unwrap()));
 }
 
-// Cases C31, C32.
+// Covers cases C31, C32 in docs/attacks.md.
 #[test]
 fn subject_requires_each_attribute_exactly_once() {
     let subject = Err(IdentityError::Subject);
@@ -97,7 +97,7 @@ fn subject_requires_each_attribute_exactly_once() {
     ]);
 }
 
-// Cases C14, C31, C32.
+// Covers cases C14, C31, C32 in docs/attacks.md.
 #[test]
 fn subject_ids_must_be_lowercase_alphanumeric() {
     let (subject, id) = (Err(IdentityError::Subject), Err(IdentityError::Id));
@@ -136,7 +136,7 @@ fn subject_ids_must_be_lowercase_alphanumeric() {
     ]);
 }
 
-// Cases C31, C32.
+// Covers cases C31, C32 in docs/attacks.md.
 #[test]
 fn alternative_names_must_match_the_subject() {
     let wrong = Err(IdentityError::Names);
@@ -207,7 +207,7 @@ fn alternative_names_must_match_the_subject() {
     ]);
 }
 
-// Case C34.
+// Covers case C34 in docs/attacks.md.
 #[test]
 fn key_usages_must_match_the_node_profile() {
     use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
@@ -306,7 +306,7 @@ fn unsupported_key_types_are_rejected() {
     }
 }
 
-// Case C16.
+// Covers case C16 in docs/attacks.md.
 #[test]
 fn invalid_serial_numbers_are_rejected() {
     let root = Root::new();
@@ -325,7 +325,7 @@ fn invalid_serial_numbers_are_rejected() {
     }
 }
 
-// Cases C22, C23, C28.
+// Covers cases C22, C23, C28 in docs/attacks.md.
 #[test]
 fn validity_period_is_inclusive() {
     let root = Root::new();
@@ -355,7 +355,7 @@ fn validity_period_is_inclusive() {
     assert_eq!(late, Err(IdentityError::RootExpired { secs: 1 }));
 }
 
-// Cases C29, C30.
+// Covers cases C29, C30 in docs/attacks.md.
 #[test]
 fn certificate_must_be_signed_by_a_trusted_root() {
     let root = Root::new();
@@ -404,7 +404,7 @@ fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
     impostor.sign(&params, &key)
 }
 
-// Cases C29, C30.
+// Covers cases C29, C30 in docs/attacks.md.
 #[test]
 fn claim_reports_a_foreign_cluster_id() {
     let root = Root::new();
@@ -441,7 +441,7 @@ fn roots_must_be_ca_certificates() {
 }
 
 /// Each root is cross-signed by its predecessor.
-// Case C54.
+// Covers case C54 in docs/attacks.md.
 #[test]
 fn cross_certificates_bridge_missed_rotations() {
     let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::of(generation, NOW));
@@ -474,7 +474,7 @@ fn cross_certificates_bridge_missed_rotations() {
     );
 }
 
-// Case 19.
+// Covers case 19 in docs/attacks.md.
 #[test]
 fn intermediate_must_be_a_ca_and_the_actual_signer() {
     let (old, new) = (Root::of(1, NOW), Root::of(2, NOW));
@@ -524,7 +524,7 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     );
 }
 
-// Case C40.
+// Covers case C40 in docs/attacks.md.
 #[test]
 fn chain_length_and_certificate_size_are_limited() {
     let root = Root::new();

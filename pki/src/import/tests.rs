@@ -62,7 +62,7 @@ fn valid_root_is_accepted_with_or_without_key() {
     assert_eq!(Certificate::read(&der).unwrap().key, signing.authority_key());
 }
 
-// Case C62.
+// Covers case C62 in docs/attacks.md.
 #[test]
 fn each_root_defect_has_a_specific_error() {
     let current = Root::new();
@@ -186,7 +186,7 @@ fn changing_any_byte_invalidates_p384_and_rsa_roots() {
     }
 }
 
-// Case C62.
+// Covers case C62 in docs/attacks.md.
 #[test]
 fn unsupported_root_formats_have_specific_errors() {
     let current = Root::new();

@@ -106,7 +106,7 @@ fn record_encoding_is_stable_and_canonical() {
 const GOLDEN: (usize, &str) =
     (159, "97cc69f751601ebb12e15ece4d8071356f99c97d7d8063cdba7049a771d6fa9d");
 
-// Case C78.
+// Covers case C78 in docs/attacks.md.
 #[test]
 fn chain_verifies_from_any_starting_record() {
     let whole = chain(5);
@@ -117,7 +117,7 @@ fn chain_verifies_from_any_starting_record() {
     assert_eq!(verified(&[], &[]), Ok(None));
 }
 
-// Case C78.
+// Covers case C78 in docs/attacks.md.
 #[test]
 fn missing_changed_and_extra_records_are_detected() {
     let whole = chain(5);
@@ -153,7 +153,7 @@ proptest! {
         }
     }
 
-    // Case C78.
+    // Covers case C78 in docs/attacks.md.
     #[test]
     fn changing_any_byte_of_a_record_is_detected(at in 0_usize..190, flip in 1_u8..) {
         let whole = chain(3);

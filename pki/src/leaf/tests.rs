@@ -85,7 +85,7 @@ fn certificate_has_expected_names_and_issuer() {
     }
 }
 
-// Cases C17, C18.
+// Covers cases C17, C18 in docs/attacks.md.
 #[test]
 fn lifetime_is_bounded_by_minimum_and_root_expiry() {
     let root = Root::new();
@@ -119,7 +119,7 @@ fn lifetime_is_bounded_by_minimum_and_root_expiry() {
     }
 }
 
-// Cases C17, C18.
+// Covers cases C17, C18 in docs/attacks.md.
 #[test]
 fn dates_after_2049_round_trip() {
     // Covers the boundary between 2049 and 2050, the leap year 2052, and the end of 2099.
@@ -133,7 +133,7 @@ fn dates_after_2049_round_trip() {
     }
 }
 
-// Case C11.
+// Covers case C11 in docs/attacks.md.
 #[test]
 fn issuance_fails_with_unusable_root_or_key() {
     let root = Root::new();
@@ -202,7 +202,7 @@ fn issuance_fails_with_unusable_root_or_key() {
     }
 }
 
-// Case C14.
+// Covers case C14 in docs/attacks.md.
 #[test]
 fn invalid_ids_are_rejected() {
     let root = Root::new();
@@ -218,7 +218,7 @@ fn invalid_ids_are_rejected() {
     }
 }
 
-// Cases 23, C16.
+// Covers cases 23, C16 in docs/attacks.md.
 #[test]
 fn serial_numbers_are_always_positive_and_full_length() {
     let root = Root::new();

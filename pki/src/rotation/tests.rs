@@ -93,7 +93,7 @@ fn rotations_are_exclusive_and_never_reuse_generations() {
     assert_eq!(begin(None, u32::MAX), Err(BeginError::Exhausted));
 }
 
-// Case C56.
+// Covers case C56 in docs/attacks.md.
 #[test]
 fn abort_result_depends_on_mode_and_phase() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
@@ -166,7 +166,7 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     );
 }
 
-// Case C60.
+// Covers case C60 in docs/attacks.md.
 #[test]
 fn acks_from_other_rotations_are_ignored() {
     let trusting = rotation(RotationMode::Careful, Phase::Trusting);
@@ -389,7 +389,7 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
-    // Cases 25, C54, C55.
+    // Covers cases 25, C54, C55 in docs/attacks.md.
     #[test]
     fn live_nodes_always_trust_each_other(
         events in prop::collection::vec(event(), 1..120),

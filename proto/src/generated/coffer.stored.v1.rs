@@ -1733,7 +1733,7 @@ pub struct Value {
     pub limit: u32,
     #[prost(uint32, tag = "9")]
     pub class: u32,
-    /// Records when each label was last moved away from each retained version.
+    /// For each retained version, the last time that a label was moved off it (one entry per label).
     #[prost(message, repeated, tag = "10")]
     pub moves: ::prost::alloc::vec::Vec<Move>,
     #[prost(bool, tag = "11")]

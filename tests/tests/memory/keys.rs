@@ -7,7 +7,7 @@ use coffer_tests::{KeyFiles, Node, Trace, skipped, wait_until, wait_until_none};
 
 use super::scan::{find_traces, start_readable_daemon};
 
-// Case 38.
+// Covers case 38 in docs/attacks.md.
 #[test]
 fn keys_are_locked_and_excluded_from_dumps() {
     let Some(node) = Node::for_test() else { return };
@@ -37,7 +37,7 @@ fn keys_are_locked_and_excluded_from_dumps() {
     daemon.stop();
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn destroyed_data_key_is_erased_from_memory() {
     let Some(node) = Node::for_test() else { return };

@@ -22,7 +22,7 @@ fn after(first: &str, command: &Command) -> Command {
     shell
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn crashing_daemon_never_dumps_core() {
     let Some(node) = Node::for_test() else { return };
@@ -86,7 +86,7 @@ fn reading(pid: u32, file: &str) -> Run {
     Run::of(as_user(&mut command), b"")
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn same_user_cannot_read_daemon_memory() {
     let Some(node) = Node::for_test() else { return };

@@ -56,7 +56,7 @@ fn refused(run: Run, text: &str) {
     assert!(run.stderr.contains(text), "{run:?}");
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn api_calls_leave_no_value_in_memory() {
     let Some(node) = Node::for_test() else { return };
@@ -106,7 +106,7 @@ fn configs(node: &Node, value: &[u8]) {
     node.coffer(&["config", "rm", "c"]).assert_ok();
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn batch_create_and_key_rotation_leave_no_plaintext() {
     let Some(node) = Node::for_test() else { return };
@@ -130,7 +130,7 @@ fn batch_create_and_key_rotation_leave_no_plaintext() {
     daemon.stop();
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn task_secrets_stay_only_in_guarded_pages() {
     let Some(node) = Node::for_test() else { return };
@@ -182,7 +182,7 @@ fn env_secret_is_erased_from_helper_processes() {
 }
 
 /// Guards against the other tests passing only because the scanner is broken.
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 #[test]
 fn scanner_finds_fragments_in_any_encoding() {
     let trace = Trace::new();

@@ -58,7 +58,7 @@ async fn namespace_root_is_unprivileged_on_the_host() {
     assert_eq!(task_stdout(shell(ROOT, script)).await, "0\n5\n");
 }
 
-// Case 4.
+// Covers case 4 in docs/attacks.md.
 async fn run_contains_only_secrets() {
     // The host's mounts under /run still appear in the mount table, although the task cannot reach
     // them. Filter them out by device number.
@@ -78,7 +78,7 @@ async fn run_contains_only_secrets() {
     }
 }
 
-// Case D14.
+// Covers case D14 in docs/attacks.md.
 async fn secrets_cannot_be_unmounted_or_written() {
     let attempts = [
         "umount /run/secrets",
@@ -161,7 +161,7 @@ async fn task_sees_only_its_own_processes() {
     drop(prepared);
 }
 
-// Case 37.
+// Covers case 37 in docs/attacks.md.
 async fn task_cannot_reach_its_init_process() {
     for user in [DYNAMIC, ROOT] {
         let out = task_stdout(shell(user, "kill -9 1; sleep 0.05; kill -TERM 1; echo here")).await;

@@ -50,7 +50,7 @@ async fn task_has_no_privileges() {
     assert_ne!(theirs.trim_end(), own.to_str().unwrap());
 }
 
-// Case 4.
+// Covers case 4 in docs/attacks.md.
 async fn run_contains_only_secrets() {
     let out = task_stdout(shell(USER, "ls -A /run; cat /run/secrets/s")).await;
     assert_eq!(out, format!("secrets\n{SECRET}"));
@@ -120,7 +120,7 @@ async fn rootless_daemon_cannot_run_tasks_as_other_users() {
     assert!(matches!(error, LaunchError::LaunchStep { .. }), "{error}");
 }
 
-// Case 68.
+// Covers case 68 in docs/attacks.md.
 async fn many_tasks_leave_nothing_behind() {
     drop(run_task(shell(USER, "true")).await);
     let before = descriptors();

@@ -125,7 +125,7 @@ async fn dropped_task_is_killed() {
     assert_eq!(handle.signal(1).await, Err(StopError::Ended));
 }
 
-// Case D12.
+// Covers case D12 in docs/attacks.md.
 async fn dropped_prepared_task_is_killed() {
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
@@ -192,7 +192,7 @@ async fn killing_the_daemon_kills_its_tasks() {
     until("the helpers are gone", || !is_alive(init) && !is_alive(helper)).await;
 }
 
-// Case 68.
+// Covers case 68 in docs/attacks.md.
 async fn many_tasks_leave_nothing_behind() {
     drop(run_task(shell(DYNAMIC, "true")).await);
     let before = descriptors();

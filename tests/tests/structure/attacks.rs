@@ -62,15 +62,16 @@ fn numbered_tests_appear_in_the_attack_list() {
     );
 }
 
-/// Returns each test with the cases cited above it, as in `// Cases 22, C5.`
+/// Returns each test with the cases that its `// Covers case` comment cites.
 fn cited_cases() -> Vec<(String, Vec<CaseNumber>)> {
     let mut cited_cases = Vec::new();
     for file in rust_files() {
         let mut cases = Vec::new();
         for line in file.text.lines().map(str::trim) {
-            let list = line.strip_prefix("// Cases ").or_else(|| line.strip_prefix("// Case "));
+            let list = line.strip_prefix("// Covers case").and_then(|rest| rest.split_once(' '));
+            let list = list.and_then(|(_, rest)| rest.strip_suffix(" in docs/attacks.md."));
             if let Some(list) = list {
-                cases = list.trim_end_matches('.').split(", ").map(str::to_lowercase).collect();
+                cases = list.split(", ").map(str::to_lowercase).collect();
             } else if let Some((_, rest)) = line.split_once("fn ").filter(|_| !cases.is_empty()) {
                 let name = rest.split(['(', '<']).next().unwrap_or_default();
                 cited_cases.push((name.to_owned(), std::mem::take(&mut cases)));

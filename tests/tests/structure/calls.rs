@@ -37,7 +37,7 @@ const PROTO_FILES: [&str; 8] = [
     "proto/proto/docker/swarmkit/v1/logbroker.proto",
 ];
 
-// Case 8.
+// Covers case 8 in docs/attacks.md.
 #[test]
 fn permission_table_lists_every_rpc() {
     let described: BTreeSet<_> = PROTO_FILES.iter().flat_map(|file| paths(&read(file))).collect();
@@ -47,7 +47,7 @@ fn permission_table_lists_every_rpc() {
 }
 
 /// Every service on the socket or the node port must be defined in one of the files above.
-// Case 8.
+// Covers case 8 in docs/attacks.md.
 #[test]
 fn every_served_service_has_a_listed_proto_file() {
     let described = PROTO_FILES.map(read).concat().to_lowercase();

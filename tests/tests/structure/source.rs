@@ -1,6 +1,6 @@
 //! Checks the length, header and contents of every file.
 
-use crate::tree::{File, assert_none, files, read, read_if_there, rust_files};
+use crate::tree::{File, assert_none, files, read, read_if_exists, rust_files};
 
 /// The maximum number of lines in a source file, excluding its tests.
 const FILE_LINES_MAX: usize = 600;
@@ -67,7 +67,7 @@ fn no_file_contains_machine_specific_paths() {
 
 #[test]
 fn architecture_document_is_short() {
-    let lines = read_if_there("ARCHITECTURE.md").map_or(0, |text| text.lines().count());
+    let lines = read_if_exists("ARCHITECTURE.md").map_or(0, |text| text.lines().count());
     assert!(lines <= ARCHITECTURE_LINES_MAX, "ARCHITECTURE.md has {lines} lines");
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn read(path: &str) -> String {
 }
 
 /// Reads a file if it exists.
-pub(crate) fn read_if_there(path: &str) -> Option<String> {
+pub(crate) fn read_if_exists(path: &str) -> Option<String> {
     fs::read_to_string(source_tree().join(path)).ok()
 }
 

@@ -54,7 +54,7 @@ fn everything(folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     all
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
@@ -122,7 +122,7 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     daemon.stop();
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
@@ -249,7 +249,7 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     daemon.stop();
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn invalid_save_request_writes_no_file() {
     let Some(node) = Node::for_test() else { return };

@@ -27,7 +27,7 @@ fn contents(node: &Node) -> String {
     format!("{secrets}{services}{nodes}")
 }
 
-// Case 1.
+// Covers case 1 in docs/attacks.md.
 #[test]
 fn secret_names_follow_swarm_rules() {
     let Some(node) = Node::for_test() else { return };
@@ -47,7 +47,7 @@ fn secret_names_follow_swarm_rules() {
     daemon.stop();
 }
 
-// Case 2.
+// Covers case 2 in docs/attacks.md.
 #[test]
 fn name_conflicts_are_case_insensitive() {
     let Some(node) = Node::for_test() else { return };
@@ -143,7 +143,7 @@ fn not_found_errors_match_swarm() {
     daemon.stop();
 }
 
-// Case 1.
+// Covers case 1 in docs/attacks.md.
 #[test]
 fn service_validation_follows_swarm_rules() {
     let Some(node) = Node::for_test() else { return };
@@ -243,7 +243,7 @@ fn init_with_invalid_address_creates_no_cluster() {
     daemon.stop();
 }
 
-// Case 8.
+// Covers case 8 in docs/attacks.md.
 #[test]
 fn unprivileged_user_is_denied_with_a_hint() {
     if !is_root() {

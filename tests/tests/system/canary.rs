@@ -13,7 +13,7 @@ use coffer_tests::{Daemon, Node, Scratch, wait_until};
 
 use search::Marker;
 
-// Case 57.
+// Covers case 57 in docs/attacks.md.
 #[test]
 fn values_do_not_leak_with_text_logs() {
     check_for_leaks("text");
@@ -104,7 +104,7 @@ fn assert_no_leaks(node: &Node, markers: &[Marker], when: &str) {
     assert_eq!(search::processes_with(markers), Vec::<String>::new(), "{when}");
 }
 
-// Case 57.
+// Covers case 57 in docs/attacks.md.
 #[test]
 fn leak_search_finds_every_encoding() {
     let scratch = Scratch::new();

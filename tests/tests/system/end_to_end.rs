@@ -158,7 +158,7 @@ fn daemon_flags_can_be_set_in_the_environment() {
     daemon.stop();
 }
 
-// Case D10.
+// Covers case D10 in docs/attacks.md.
 #[test]
 fn failure_to_lock_memory_is_logged() {
     let Some(node) = Node::for_test() else { return };

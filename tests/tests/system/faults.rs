@@ -26,13 +26,13 @@ use wgl::Verdict;
 const SHORT: Duration = Duration::from_secs(50);
 const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
 
-// Cases 44, 46.
+// Covers cases 44, 46 in docs/attacks.md.
 #[test]
 fn three_managers_stay_linearizable_under_faults() {
     run::<3>("three_managers_stay_linearizable_under_faults", SHORT);
 }
 
-// Cases 44, 46.
+// Covers cases 44, 46 in docs/attacks.md.
 #[test]
 fn five_managers_stay_linearizable_under_faults() {
     run::<5>("five_managers_stay_linearizable_under_faults", SHORT_OF_FIVE);

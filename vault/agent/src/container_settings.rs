@@ -6,12 +6,12 @@ use coffer_core::service::{
 use coffer_service_spec::docker;
 use serde_json::{Map, Value, json};
 
-use super::filling::Filler;
 use super::task_start::RunError;
+use super::templates::Renderer;
 
 /// Renders the templates in mount paths and volume names for a task, as Docker does.
 pub(super) fn filled(
-    filler: &Filler<'_>,
+    filler: &Renderer<'_>,
     options: &ContainerOptions,
 ) -> Result<ContainerOptions, RunError> {
     let mut options = options.clone();

@@ -23,9 +23,9 @@ use coffer_runner::{DecodeError, TaskDescriptors, message};
 use coffer_service_spec::message::{task_from, task_to};
 
 use super::delivery::{DeliveredDirectory, FileBackend};
-use super::filling::{Recipient, TemplateNode};
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::{FileVersions, TaskVersions};
+use super::templates::{Recipient, TemplateNode};
 use super::work::Value;
 
 /// The prefix of a task's key in the supervisor. The task ID follows it.
@@ -328,7 +328,7 @@ impl HandedOverTask {
 mod tests {
     use super::*;
 
-    // Case 31.
+    // Covers case 31 in docs/attacks.md.
     #[test]
     fn record_round_trips_and_truncation_is_rejected() {
         let content = Arc::new(Guarded::filled(3, |room| room.copy_from_slice(b"abc")).unwrap());

@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(sent(&logs, None, 0).await, ["short", "later"]);
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[tokio::test]
     async fn unread_lines_stay_only_in_the_ring() {
         let logs = Logs::default();

@@ -1,6 +1,6 @@
-//! Detects when the secrets file system is aborted from outside. The supervisor detects a hung
-//! daemon. The daemon does not probe its own file system, because a pending request could make it
-//! unkillable if it hangs.
+//! Detects when the secrets file system is aborted externally. Detecting hangs is left to the
+//! supervisor: if the daemon probed its own hung file system, the pending request could make the
+//! daemon unkillable.
 
 use std::io;
 use std::sync::Weak;

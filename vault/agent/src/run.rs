@@ -19,7 +19,6 @@ use tokio::time::{Instant, sleep_until};
 use super::AgentSetup;
 use super::budget::Charge;
 use super::containers::Containers;
-use super::filling::TemplateNode;
 use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
 use super::health::{self, HealthState};
 use super::logs::Logs;
@@ -27,6 +26,7 @@ use super::reports::Reports;
 use super::task_files::{DeliveredFiles, Files};
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
+use super::templates::TemplateNode;
 use super::work::Work;
 
 /// The first dynamic user ID. No distribution assigns this range to people, services or containers.

@@ -10,12 +10,12 @@ use coffer_core::service::{Delivery, Follow, Signal};
 use coffer_os::error_chain::chain;
 
 use super::budget::{files_cost, task_cost};
-use super::filling::Recipient;
 use super::handed_over_task::SavedBackend;
 use super::run::Job;
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
+use super::templates::Recipient;
 use super::volumes::Source;
 use super::work::{Values, Work};
 

@@ -6,9 +6,9 @@ use coffer_core::service::{Grant, RunAs, TaskSpec};
 use coffer_fusefs::{AccessScope, File, FileName};
 
 use super::delivery::{DeliveredDirectory, ReplaceError};
-use super::filling::{Filler, GrantedValue, RenderedValue};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
+use super::templates::{GrantedValue, RenderedValue, Renderer};
 
 /// The directories in which tasks find their secrets and configs.
 const SECRETS: &str = "/run/secrets";
@@ -76,7 +76,7 @@ pub(super) fn owner(spec: &TaskSpec, user_lease: u32) -> (u32, u32) {
 
 /// Builds a task's files, using `version` to select the version of each.
 pub(super) fn files(
-    filler: &Filler<'_>,
+    filler: &Renderer<'_>,
     owner: (u32, u32),
     versions: &TaskVersions,
     version: impl Fn(&FileVersions) -> Option<u32>,

@@ -23,12 +23,12 @@ use tokio::sync::watch;
 use super::budget::OverBudget;
 use super::containers::STAGING_PREFIX;
 use super::delivery::{DeliveryError, ReplaceError, TaskIdentity};
-use super::filling::{FillError, Filler};
 use super::image_credentials::{self, NoCredentials};
 use super::private_images::{self, Credential, ImageError};
 use super::run::{Job, StartedTask};
 use super::task_files::{DeliveredFiles, Files, links, owner};
 use super::task_versions::TaskVersions;
+use super::templates::{RenderError, Renderer};
 use super::work::Work;
 use super::{container_settings, health};
 
@@ -52,9 +52,9 @@ pub(super) enum RunError {
     #[error("{class} {name}")]
     Value { class: Class, name: String, source: ValueError },
     #[error("{class} {name}")]
-    Template { class: Class, name: String, source: FillError },
+    Template { class: Class, name: String, source: RenderError },
     #[error("cannot render the task's environment and hostname")]
-    Filling(#[from] FillError),
+    Filling(#[from] RenderError),
     #[error("the template produced an invalid hostname")]
     Hostname,
     #[error(transparent)]
@@ -92,7 +92,7 @@ struct RenderedSettings {
 }
 
 impl RenderedSettings {
-    fn fill(filler: &Filler<'_>) -> Result<Self, RunError> {
+    fn fill(filler: &Renderer<'_>) -> Result<Self, RunError> {
         let spec = filler.spec();
         let hostname = spec.hostname.as_ref().map(|name| filler.text(name.as_str())).transpose()?;
         if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {

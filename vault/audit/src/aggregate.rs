@@ -116,7 +116,7 @@ mod tests {
         Record::new(Timestamp::default(), actor, None)
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn call_flood_is_aggregated_without_losing_counts() {
         let mut aggregator = Aggregator::default();
@@ -149,7 +149,7 @@ mod tests {
         );
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn sustained_flood_does_not_evict_other_callers_records() {
         let (mut aggregator, mut written) = (Aggregator::default(), Vec::new());

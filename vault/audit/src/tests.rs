@@ -96,7 +96,7 @@ fn replayed_entry_is_recorded_once() {
     );
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_change_is_truncated_and_logged_as_a_call() {
     let folder = coffer_testkit::folder();
@@ -108,7 +108,7 @@ fn rejected_change_is_truncated_and_logged_as_a_call() {
     assert_eq!(actual, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn rejected_changes_are_aggregated_and_counted_once() {
     let folder = coffer_testkit::folder();
@@ -218,7 +218,7 @@ fn query_skips_record_ranges_that_cannot_match() {
     assert_eq!(page.unwrap().records.len(), 1);
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn read_flood_keeps_change_records_and_evictions_are_logged() {
     let folder = coffer_testkit::folder();
@@ -325,7 +325,7 @@ fn expired_records_are_dropped_except_the_newest() {
     );
 }
 
-// Cases 27, 55.
+// Covers cases 27, 55 in docs/attacks.md.
 #[test]
 fn an_edited_record_breaks_the_chain() {
     let folder = coffer_testkit::folder();

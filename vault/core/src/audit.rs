@@ -291,7 +291,7 @@ mod tests {
         Report { chain, earlier }
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn truncation_rewrites_and_early_drops_are_detected() {
         let known = report(10, 20, 50, Head::default()).chain;
@@ -313,7 +313,7 @@ mod tests {
         }
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn findings_persist_and_have_no_false_positives() {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {

@@ -80,7 +80,7 @@ pub fn next_level(current: Level, members: &[Level]) -> Level {
 mod tests {
     use super::*;
 
-    // Case 49.
+    // Covers case 49 in docs/attacks.md.
     #[test]
     fn feature_level_follows_oldest_member_and_never_decreases() {
         for (current, members, expected) in [

@@ -121,7 +121,7 @@ pub struct Facts {
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
     pub delivery: DeliveryTroubles,
-    /// The other managers' `own_warnings`, about problems that only they can see.
+    /// Warnings from other managers about problems that only they can detect (see `own_warnings`).
     pub peer_warnings: Vec<Warning>,
 }
 

@@ -212,7 +212,7 @@ shown!(SecretName, ServiceName, Folded, Target, VariableName);
 mod tests {
     use super::*;
 
-    // Case 1.
+    // Covers case 1 in docs/attacks.md.
     #[test]
     fn secret_names_follow_swarms_rule() {
         let longest = "a".repeat(64);
@@ -252,7 +252,7 @@ mod tests {
         }
     }
 
-    // Case 1.
+    // Covers case 1 in docs/attacks.md.
     #[test]
     fn service_names_are_dns_labels() {
         for (text, expected) in [
@@ -293,7 +293,7 @@ mod tests {
         }
     }
 
-    // Cases 3, 4.
+    // Covers cases 3, 4 in docs/attacks.md.
     #[test]
     fn targets_are_plain_file_names_or_plain_paths() {
         for (text, expected) in [

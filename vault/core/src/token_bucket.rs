@@ -40,7 +40,7 @@ impl TokenBucket {
     }
 
     /// Refunds a token that was taken in advance but not needed.
-    pub fn give_back(&mut self) {
+    pub fn refund(&mut self) {
         self.spent = self.spent.saturating_sub(1);
     }
 

@@ -316,7 +316,7 @@ mod tests {
         assert!(Guarded::filled(usize::MAX, |_| ()).is_err());
     }
 
-    // Case 37.
+    // Covers case 37 in docs/attacks.md.
     #[test]
     fn pages_are_excluded_from_dumps_and_wiped_on_fork() {
         let guarded = Guarded::filled(10, |bytes| bytes.fill(1)).unwrap();

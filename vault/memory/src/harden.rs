@@ -59,7 +59,7 @@ fn os_error(code: libc::c_int) -> io::Error {
 mod tests {
     use super::*;
 
-    // Case 37.
+    // Covers case 37 in docs/attacks.md.
     #[test]
     fn hardening_disables_core_dumps() {
         let hardening = harden();

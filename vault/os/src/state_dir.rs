@@ -244,7 +244,7 @@ fn group_id(groups: &str) -> Option<u32> {
 mod tests {
     use super::*;
 
-    // Case 36.
+    // Covers case 36 in docs/attacks.md.
     #[test]
     fn state_directory_accessible_to_others_is_rejected() {
         let folder = coffer_testkit::folder();
@@ -275,7 +275,7 @@ mod tests {
         StateDir::take(&path).map(drop).unwrap();
     }
 
-    // Case 36.
+    // Covers case 36 in docs/attacks.md.
     #[test]
     fn key_file_must_be_private_and_not_a_symlink() {
         let folder = coffer_testkit::folder();
@@ -297,7 +297,7 @@ mod tests {
         }
     }
 
-    // Case 36.
+    // Covers case 36 in docs/attacks.md.
     #[test]
     fn symlink_or_file_is_rejected_as_state_directory() {
         let folder = coffer_testkit::folder();

@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(events.since(EventCursor::after(9), 100), Err(EventsGone { gone: 10 }));
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[test]
     fn page_limit_can_split_events_with_one_index() {
         let events = Events::after(10, Timestamp::default());

@@ -265,7 +265,7 @@ mod tests {
         }
     }
 
-    // Case 52.
+    // Covers case 52 in docs/attacks.md.
     #[test]
     fn corrupted_messages_never_panic() {
         let encoded = reports().map(|r| r.encode());

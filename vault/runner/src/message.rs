@@ -31,6 +31,16 @@ pub fn decode<M: Message + Bounded + Default>(bytes: &[u8]) -> Result<M, DecodeE
     bound::decode_stored(bytes).map_err(|_| DecodeError)
 }
 
+/// Returns a field that no version defines, if `COFFER_PLANTED_FIELD` is set. It is appended to
+/// every message sent to other processes on this node.
+#[cfg(debug_assertions)]
+fn later_field() -> &'static [u8] {
+    static FIELD: std::sync::OnceLock<&[u8]> = std::sync::OnceLock::new();
+    let is_later = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
+    // Field number 1,000, with the value 1.
+    FIELD.get_or_init(|| if is_later() { &[0xc0, 0x3e, 1] } else { &[] })
+}
+
 #[cfg(test)]
 mod tests {
     use coffer_proto::processes as wire;
@@ -47,14 +57,4 @@ mod tests {
         assert_eq!(decode(&[0xc0, 0x3e, 1]), Ok(wire::LaunchRequest { request: None }));
         assert_eq!(decode::<wire::LaunchRequest>(&[0xc0]), Err(DecodeError));
     }
-}
-
-/// Returns a field that no version defines, if `COFFER_PLANTED_FIELD` is set. It is appended to
-/// every message sent to other processes on this node.
-#[cfg(debug_assertions)]
-fn later_field() -> &'static [u8] {
-    static FIELD: std::sync::OnceLock<&[u8]> = std::sync::OnceLock::new();
-    let is_later = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
-    // Field number 1,000, with the value 1.
-    FIELD.get_or_init(|| if is_later() { &[0xc0, 0x3e, 1] } else { &[] })
 }

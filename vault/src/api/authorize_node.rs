@@ -276,7 +276,7 @@ mod tests {
         parts.finish()
     }
 
-    // Cases C24, C25, C35, C37.
+    // Covers cases C24, C25, C35, C37 in docs/attacks.md.
     #[test]
     fn node_record_determines_caller_kind() {
         use leaf::Role::{Manager, Worker};
@@ -317,7 +317,7 @@ mod tests {
         certified_caller(claim, cluster(), state, now)
     }
 
-    // Case C38.
+    // Covers case C38 in docs/attacks.md.
     #[test]
     fn unauthenticated_callers_can_only_request_certificates() {
         let stranger = Caller::Stranger;

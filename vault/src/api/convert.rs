@@ -101,14 +101,14 @@ pub(super) fn request_context<T>(
 }
 
 /// Builds a response tagged with the objects that it refers to, for the audit.
-pub(super) fn touching<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
+pub(super) fn response_for_objects<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
     let mut response = Response::new(answer);
     response.extensions_mut().insert(TouchedObjects { objects, name: None });
     response
 }
 
-/// Builds a response tagged with the single object that it returns, for the audit.
-pub(super) fn showing<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
+/// Builds a response for a single object, and attaches the object's ID and name for the audit log.
+pub(super) fn response_for_named_object<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
     let mut response = Response::new(answer);
     response
         .extensions_mut()
@@ -412,7 +412,7 @@ pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
 mod tests {
     use super::*;
 
-    // Case 7.
+    // Covers case 7 in docs/attacks.md.
     #[test]
     fn page_size_is_capped() {
         for (asked, given) in [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(page(0, "Name").0, Some(Folded::of("name")));
     }
 
-    // Case 7.
+    // Covers case 7 in docs/attacks.md.
     #[test]
     fn next_cursor_is_set_only_if_more_remain() {
         let filled = |limit, messages: &[(&str, usize)]| {

@@ -375,7 +375,7 @@ mod tests {
 
     use super::*;
 
-    // Case 53.
+    // Covers case 53 in docs/attacks.md.
     #[tokio::test]
     async fn evicted_connection_counts_until_closed() {
         let folder = coffer_testkit::folder();

@@ -137,7 +137,7 @@ mod tests {
 
     use super::*;
 
-    // Case 52.
+    // Covers case 52 in docs/attacks.md.
     #[test]
     fn forged_certificates_cannot_evict_node_connections() {
         let arrivals = NodePortSlots::default();

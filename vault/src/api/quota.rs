@@ -327,7 +327,7 @@ mod tests {
         (Ok(()), reserved)
     }
 
-    // Cases 50, 52.
+    // Covers cases 50, 52 in docs/attacks.md.
     #[tokio::test]
     async fn quota_is_shared_by_a_callers_calls() {
         let (quotas, longest) = (Quotas::default(), 4 << 20);
@@ -352,7 +352,7 @@ mod tests {
         assert_eq!(feed(&quotas, other, too_long).await.0, Err(tonic::Code::OutOfRange));
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[tokio::test]
     async fn unread_responses_count_against_the_quota() {
         let (quotas, key, large) = (Quotas::default(), LimitKey::User(1), 4 << 20);
@@ -380,7 +380,7 @@ mod tests {
         assert!(!answered().await.headers().contains_key("grpc-status"));
     }
 
-    // Case 52.
+    // Covers case 52 in docs/attacks.md.
     #[tokio::test(start_paused = true)]
     async fn incomplete_message_times_out() {
         let short = [head(9), vec![0; 9]].concat();

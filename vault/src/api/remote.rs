@@ -303,7 +303,7 @@ mod tests {
 
     use super::*;
 
-    // Case 53.
+    // Covers case 53 in docs/attacks.md.
     #[tokio::test]
     async fn accept_waits_at_the_connection_limit() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();

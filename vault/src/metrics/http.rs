@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
 
-    // Case 53.
+    // Covers case 53 in docs/attacks.md.
     #[tokio::test]
     async fn waiting_connections_are_limited() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

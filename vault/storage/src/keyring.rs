@@ -137,7 +137,7 @@ impl Keyring {
         self.with_key(epoch, |bytes| bytes.copy_from_slice(key))
     }
 
-    /// Returns the key with the highest epoch, which may never come into use.
+    /// Returns the key with the highest epoch. That key is not necessarily active, now or later.
     pub fn newest(&self) -> DataKey<'_> {
         let (epoch, key) = self.keys.last().expect("a keyring is never empty");
         DataKey { epoch: *epoch, bytes: exposed(key) }
@@ -206,7 +206,7 @@ mod tests {
 
     assert_not_impl_any!(Keyring: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 
-    // Case 33.
+    // Covers case 33 in docs/attacks.md.
     #[test]
     fn epochs_are_appended_and_dropped_oldest_first() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(ring.without_before(Epoch(6)).in_use((Epoch(1), None)).epoch, Epoch(6));
     }
 
-    // Case 27.
+    // Covers case 27 in docs/attacks.md.
     #[test]
     fn keyring_round_trips_and_rejects_corruption() {
         let ring = Keyring::first(|key| key.fill(5)).unwrap();

@@ -174,7 +174,7 @@ mod tests {
         open_file("test", FORM, &[1; 32], b"here", file).map(|body| body.to_vec())
     }
 
-    // Case 27.
+    // Covers case 27 in docs/attacks.md.
     #[test]
     fn corrupted_file_is_rejected_with_its_name() {
         let file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");

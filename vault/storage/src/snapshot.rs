@@ -324,7 +324,7 @@ mod tests {
         assert!(read(&bytes, cluster(2)).is_err(), "another cluster cannot open the snapshot");
     }
 
-    // Case 27.
+    // Covers case 27 in docs/attacks.md.
     #[test]
     fn flipped_missing_or_added_byte_is_rejected() {
         let bytes = file_of(&[b"one".to_vec(), b"two".to_vec()]);
@@ -340,7 +340,7 @@ mod tests {
         assert!(matches!(read(&longer, cluster(1)), Err(SnapshotError::Damaged { .. })));
     }
 
-    // Case 28.
+    // Covers case 28 in docs/attacks.md.
     #[test]
     fn reordered_pieces_are_rejected() {
         let bytes = file_of(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());

@@ -282,7 +282,7 @@ mod tests {
         connected.and(accepted)
     }
 
-    // Case C43.
+    // Covers case C43 in docs/attacks.md.
     #[tokio::test]
     async fn server_name_must_match_the_node() {
         let own = credentials("node1");
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(handshake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
     }
 
-    // Case C42.
+    // Covers case C42 in docs/attacks.md.
     #[tokio::test]
     async fn worker_is_not_trusted_as_a_manager() {
         let worker = credentials_as("node1", Role::Worker);

@@ -130,7 +130,7 @@ fn check_progress(
                 let trying = found.holders.iter().filter(|holder| holder.version == version);
                 let trying: u64 = trying.map(holders::total).sum();
                 let text = format!(
-                    "watching the canary of v{version} (holders so far: {trying}); Ctrl-C does not stop the canary"
+                    "watching the canary of v{version} (in use by {trying} so far); Ctrl-C does not stop the canary"
                 );
                 Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
             }

@@ -26,17 +26,17 @@ pub struct Writers {
     acks: tokio::sync::Mutex<UnboundedReceiver<Instant>>,
 }
 
-/// Starts `each` writers on every node except the one at index `but`.
+/// Starts `writers_per_node` writers on every node except `excluded_node`.
 pub async fn start<O: FailoverCluster>(
     nodes: &O,
-    but: usize,
-    each: usize,
+    excluded_node: usize,
+    writers_per_node: usize,
     round: usize,
 ) -> io::Result<Writers> {
     let (sender, acks) = unbounded_channel();
     let mut tasks = JoinSet::new();
-    for node in (0..nodes.count()).filter(|node| *node != but) {
-        for number in 0..each {
+    for node in (0..nodes.count()).filter(|node| *node != excluded_node) {
+        for number in 0..writers_per_node {
             let prefix = format!("r{round}-{node}-{number}");
             let writer = nodes.writer(nodes.connect(node).await?, prefix);
             tasks.spawn(write(writer, sender.clone()));

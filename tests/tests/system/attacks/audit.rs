@@ -16,7 +16,7 @@ fn verified(node: &Node) -> coffer_tests::Run {
 
 /// Log rotation tools send a signal and move files. The signal must have no effect, and the move
 /// must be detected.
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     let Some(node) = Node::for_test() else { return };
@@ -45,7 +45,7 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
 }
 
 /// A newline in a manager's hostname or version could forge lines in other nodes' logs and output.
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn manager_description_cannot_inject_log_lines() {
     let Some(nodes) = nodes::<2>() else { return };

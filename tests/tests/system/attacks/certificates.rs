@@ -26,7 +26,7 @@ fn verified(node: &Node) -> String {
 }
 
 /// The test uses a stolen root key to sign a manager certificate without the managers' knowledge.
-// Cases C37, C79.
+// Covers cases C37, C79 in docs/attacks.md.
 #[test]
 fn forged_certificate_raises_an_alarm() {
     let Some([node]) = nodes::<1>() else { return };
@@ -52,7 +52,7 @@ fn forged_certificate_raises_an_alarm() {
 
 /// Each node may renew its certificate only a limited number of times in ten minutes. Forged
 /// certificates must not count toward that limit.
-// Case C79.
+// Covers case C79 in docs/attacks.md.
 #[test]
 fn forged_certificates_do_not_consume_renewals() {
     let Some([node]) = nodes::<1>() else { return };
@@ -70,7 +70,7 @@ fn forged_certificates_do_not_consume_renewals() {
     );
 }
 
-// Cases C65, C78.
+// Covers cases C65, C78 in docs/attacks.md.
 #[test]
 fn issued_certificates_are_logged_and_revoked_ones_listed() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -11,7 +11,7 @@ use super::tokens::{request, request_certificate};
 
 /// The root rotation gives the real manager a new key. Connections that the attacker opened before
 /// the rotation also stop working.
-// Case C79.
+// Covers case C79 in docs/attacks.md.
 #[test]
 fn copied_disk_gets_no_certificate_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -46,7 +46,7 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
 
 /// The node missed both its demotion and the root rotation, so the managers cannot tell it from an
 /// attacker who has its disk.
-// Case C79.
+// Covers case C79 in docs/attacks.md.
 #[test]
 fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -50,7 +50,7 @@ fn assert_all_serving(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
 
 /// An entry of an unknown kind is rejected before it reaches any log, so it cannot stop a manager,
 /// either now or after a restart.
-// Case 40.
+// Covers case 40 in docs/attacks.md.
 #[test]
 fn undecodable_entry_is_rejected_before_it_is_stored() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -75,7 +75,7 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
     assert_all_serving(&nodes, &mut daemons, "after-a-restart");
 }
 
-// Case 41.
+// Covers case 41 in docs/attacks.md.
 #[test]
 fn misplaced_stale_or_oversized_entries_change_nothing() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -101,7 +101,7 @@ async fn reconnect_forever(addr: SocketAddr) {
     }
 }
 
-// Cases 22, 50, 52.
+// Covers cases 22, 50, 52 in docs/attacks.md.
 #[test]
 fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     if !crate::can_inspect_daemons() {

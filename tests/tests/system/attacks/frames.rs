@@ -61,7 +61,7 @@ async fn send_flood(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: 
     FLOOD
 }
 
-// Case 51.
+// Covers case 51 in docs/attacks.md.
 #[test]
 fn frame_floods_use_little_memory_and_block_no_one() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -114,7 +114,7 @@ const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
 /// Every call on the node port must finish in time regardless of the message, and undecodable
 /// messages must be rejected.
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -169,7 +169,7 @@ const EXPIRED: &str = "the root CA key, with an expired certificate";
 const EXPIRES_AFTER: Duration = Duration::from_secs(4);
 
 /// Sends unfinished 16 MiB messages on as many calls as one connection allows.
-// Cases 52, C79.
+// Covers cases 52, C79 in docs/attacks.md.
 #[test]
 fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let Some(nodes) = nodes::<2>() else { return };

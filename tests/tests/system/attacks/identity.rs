@@ -27,7 +27,7 @@ fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
 
 /// The node's certificate still has the manager role, but its node record is changed to worker and
 /// then removed.
-// Cases 11, 13, 14, 47.
+// Covers cases 11, 13, 14, 47 in docs/attacks.md.
 #[test]
 fn demoted_or_removed_node_cannot_make_manager_calls() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -61,7 +61,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     assert_shut_out(&impostor, &left, &[CallRule::AnyPeer]);
 }
 
-// Case 12.
+// Covers case 12 in docs/attacks.md.
 #[test]
 fn claimed_sender_must_match_the_certificate() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -77,7 +77,7 @@ fn claimed_sender_must_match_the_certificate() {
     assert_eq!(code(read(&lie)), Code::PermissionDenied);
 }
 
-// Case 41.
+// Covers case 41 in docs/attacks.md.
 #[test]
 fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -82,7 +82,7 @@ fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
     wait_for_write(victim);
 }
 
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn lying_manager_cannot_shorten_the_startup_probe() {
     let Some(nodes) = nodes::<4>() else { return };
@@ -97,7 +97,7 @@ fn lying_manager_cannot_shorten_the_startup_probe() {
     assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
 }
 
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
     let Some(nodes) = nodes::<4>() else { return };

@@ -52,7 +52,7 @@ fn connect_nonblocking(address: SocketAddrV4) -> TcpStream {
 }
 
 /// Opens connections that send either nothing or only part of a TLS hello.
-// Cases 22, 50.
+// Covers cases 22, 50 in docs/attacks.md.
 #[test]
 fn half_open_connections_exhaust_neither_memory_nor_slots() {
     let Some(nodes) = nodes::<4>() else { return };
@@ -85,7 +85,7 @@ fn half_open_connections_exhaust_neither_memory_nor_slots() {
 
 /// A daemon with no free file descriptors cannot accept connections, but must recover when some are
 /// released.
-// Case 53.
+// Covers case 53 in docs/attacks.md.
 #[test]
 fn daemon_recovers_from_descriptor_exhaustion() {
     if !crate::can_inspect_daemons() {

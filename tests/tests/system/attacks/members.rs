@@ -19,7 +19,7 @@ fn names(node: &Node) -> String {
     node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).stdout
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_return_with_old_disk_or_token() {
     let Some(nodes) = nodes::<4>() else { return };
@@ -66,7 +66,7 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
 }
 
 /// Both clusters keep running with their own writes, and neither accepts calls from the other.
-// Case 48.
+// Covers case 48 in docs/attacks.md.
 #[test]
 fn forced_cluster_is_isolated_from_the_surviving_majority() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -106,7 +106,7 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
 
 /// One manager runs a newer version. Whichever manager leads, unknown fields are ignored and the
 /// feature level stays at one that all of them support, so a downgrade remains possible.
-// Case 49.
+// Covers case 49 in docs/attacks.md.
 #[test]
 fn newer_manager_is_compatible_and_can_be_downgraded() {
     let Some(nodes) = nodes::<3>() else { return };

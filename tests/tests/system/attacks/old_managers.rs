@@ -57,7 +57,7 @@ fn assert_all_calls_denied(impostor: &Impostor, node: &Node, raft_id: u64) {
     }
 }
 
-// Cases C35, C79.
+// Covers cases C35, C79 in docs/attacks.md.
 #[test]
 fn root_key_is_not_enough_to_impersonate_a_manager() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -97,7 +97,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
 /// The attacker was removed while another manager was offline, so that manager's records still list
 /// it. If that manager trusted it, the attacker could become its leader and use its vote to take
 /// over the cluster.
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     let Some(nodes) = nodes::<4>() else { return };
@@ -133,7 +133,7 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
 }
 
 /// The removed manager's certificate remains valid for weeks.
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_control_a_worker_that_was_offline() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -165,7 +165,7 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
 }
 
 /// The old root CA key is on every manager's disk, so it must become useless too.
-// Case C79.
+// Covers case C79 in docs/attacks.md.
 #[test]
 fn removed_managers_disk_is_useless_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -198,7 +198,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
 
 /// The attacker has a valid manager certificate, and redirects the joining node's later connections
 /// to itself.
-// Case C47.
+// Covers case C47 in docs/attacks.md.
 #[test]
 fn join_token_is_not_sent_to_a_substituted_manager() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -65,7 +65,7 @@ fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Durat
     runtime.block_on(async { tokio::time::timeout(within, hung_up).await.is_ok() })
 }
 
-// Cases 14, 15, C26.
+// Covers cases 14, 15, C26 in docs/attacks.md.
 #[test]
 fn demotion_and_removal_close_connections_on_every_manager() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -79,7 +79,7 @@ fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
 
 /// The leader must not send corrupt entries. It exits, another manager takes over, and nothing is
 /// lost.
-// Case 43.
+// Covers case 43 in docs/attacks.md.
 #[test]
 fn leader_with_unreadable_log_sends_nothing_and_exits() {
     for _ in 0..TRIES {

@@ -37,7 +37,7 @@ fn serials(node: &Node) -> [Vec<u8>; 2] {
 }
 
 /// After a restore, two clusters continue from the same state, so a counter would issue duplicates.
-// Case 23.
+// Covers case 23 in docs/attacks.md.
 #[test]
 fn serial_numbers_stay_unique_across_failover_and_restore() {
     let Some(nodes) = nodes::<6>() else { return };

@@ -76,7 +76,7 @@ fn bytes(part: &[u8]) -> SnapshotPiece {
 
 /// Sends snapshots that are foreign, reordered, truncated, modified or extended, or that have no
 /// header or two.
-// Cases 41, 42.
+// Covers cases 41, 42 in docs/attacks.md.
 #[test]
 fn foreign_or_damaged_snapshots_are_rejected_safely() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -70,7 +70,7 @@ fn assert_no_token(answer: Result<String, Status>, why: &str) {
 }
 
 /// Each key is submitted to both managers at once, as happens when a node's first response is late.
-// Cases C49, C50.
+// Covers cases C49, C50 in docs/attacks.md.
 #[test]
 fn token_use_limit_holds_under_concurrent_requests() {
     let Some(nodes) = nodes::<2>() else { return };
@@ -111,7 +111,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
     assert_eq!(known.lines().count(), USES + 2);
 }
 
-// Cases 20, C44.
+// Covers cases 20, C44 in docs/attacks.md.
 #[test]
 fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let Some(nodes) = nodes::<1>() else { return };
@@ -158,7 +158,7 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
 
 /// A leader without a majority can still sign a certificate, but must not issue it until the other
 /// managers have recorded it.
-// Cases C19, C20.
+// Covers cases C19, C20 in docs/attacks.md.
 #[test]
 fn no_certificate_is_issued_without_a_majority() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -43,7 +43,7 @@ fn unreachable_daemon_error_includes_socket_and_hint() {
     node.coffer(&["secret", "ls"]).refused(&output("no such socket", start));
 }
 
-// Case 36.
+// Covers case 36 in docs/attacks.md.
 #[test]
 fn state_directory_accessible_to_others_is_rejected() {
     let Some(node) = Node::for_test() else { return };
@@ -62,7 +62,7 @@ fn state_directory_accessible_to_others_is_rejected() {
     assert!(!node.run_dir().exists());
 }
 
-// Case 36.
+// Covers case 36 in docs/attacks.md.
 #[test]
 fn key_file_readable_by_others_is_rejected() {
     let Some(node) = Node::for_test() else { return };

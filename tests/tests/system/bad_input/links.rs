@@ -16,7 +16,7 @@ fn on_another_host(layout: &str, command: &Command) -> Command {
     unshare
 }
 
-// Case 4.
+// Covers case 4 in docs/attacks.md.
 #[test]
 fn host_symlinks_do_not_redirect_secrets() {
     if !is_root() {

@@ -7,13 +7,13 @@ use std::process::Command;
 
 use coffer_tests::{Daemon, Node};
 
-// Case 36.
+// Covers case 36 in docs/attacks.md.
 #[test]
 fn files_are_private_with_a_permissive_umask() {
     check_modes_with_umask("000");
 }
 
-// Case 36.
+// Covers case 36 in docs/attacks.md.
 #[test]
 fn files_are_private_with_a_restrictive_umask() {
     check_modes_with_umask("077");

@@ -8,7 +8,7 @@ use coffer_tests::{KeyFiles, Node, Scratch, wait_until};
 use super::search::{self, Marker};
 use super::{StopWatcher, assert_no_leaks, start_with_trace_logs};
 
-// Case 57.
+// Covers case 57 in docs/attacks.md.
 #[test]
 fn rotated_and_rejected_values_do_not_leak() {
     let Some(node) = Node::for_test() else { return };
@@ -70,7 +70,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     assert_no_leaks(node, markers, "after a kill");
 }
 
-// Case 57.
+// Covers case 57 in docs/attacks.md.
 #[test]
 fn tokens_and_keys_do_not_leak() {
     let Some(node) = Node::for_test() else { return };

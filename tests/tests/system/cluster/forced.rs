@@ -3,7 +3,7 @@
 use coffer_tests::cluster::{form, id, join, leader, listed, nodes, token, voters};
 use coffer_tests::{Daemon, wait_until};
 
-// Case 48.
+// Covers case 48 in docs/attacks.md.
 #[test]
 fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     let Some(nodes) = nodes::<3>() else { return };

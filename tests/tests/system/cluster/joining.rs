@@ -38,7 +38,7 @@ fn three_nodes_become_voting_managers() {
 }
 
 /// A rejected node stays outside the cluster, and can still join with the right token.
-// Cases 21, C47.
+// Covers cases 21, C47 in docs/attacks.md.
 #[test]
 fn join_with_wrong_token_is_rejected() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -72,7 +72,7 @@ fn join_with_wrong_token_is_rejected() {
     wait_until("both managers are voters", || voters(first) == 2);
 }
 
-// Case C52.
+// Covers case C52 in docs/attacks.md.
 #[test]
 fn join_with_skewed_clock_reports_the_offset() {
     let Some([first, second]) = nodes::<2>() else { return };

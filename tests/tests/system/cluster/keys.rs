@@ -43,7 +43,7 @@ fn rotation_names_the_manager_that_keeps_old_keys() {
     assert_eq!(output.matches("keeps the old keys").count(), 1, "{output}");
 }
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn manager_offline_during_rotation_fetches_the_key() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -62,7 +62,7 @@ fn manager_offline_during_rotation_fetches_the_key() {
 
 /// Kills the leader repeatedly during key rotations. Every manager must still be able to open every
 /// value.
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn key_rotation_converges_despite_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };

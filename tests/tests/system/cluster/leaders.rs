@@ -132,7 +132,7 @@ fn leader_transfers_leadership_before_shutdown() {
 }
 
 /// A paused leader resumes without knowing about its successor, and must not serve stale data.
-// Case 46.
+// Covers case 46 in docs/attacks.md.
 #[test]
 fn frozen_leader_serves_no_stale_reads() {
     let Some(nodes) = nodes::<3>() else { return };

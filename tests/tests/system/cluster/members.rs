@@ -53,25 +53,25 @@ fn demoting(is_leader: bool, is_by_itself: bool) {
     assert!(!stays[0].coffer(&["node", "ls", "-q"]).assert_ok().contains(&gone_id));
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn a_demoted_follower_loses_its_rights() {
     demoting(false, false);
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn a_leader_is_demoted_by_another_manager() {
     demoting(true, false);
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn a_leader_demotes_itself() {
     demoting(true, true);
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn manager_leaves_and_rejoins_with_a_new_id() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -108,7 +108,7 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     daemons.into_iter().for_each(Daemon::stop);
 }
 
-// Case 47.
+// Covers case 47 in docs/attacks.md.
 #[test]
 fn changes_that_would_lose_quorum_are_rejected() {
     let Some(nodes) = nodes::<3>() else { return };

@@ -61,7 +61,7 @@ fn manager_offline_during_log_purge_receives_a_snapshot() {
 }
 
 /// The manager receives a snapshot sealed under a key that it has never seen.
-// Case 42.
+// Covers case 42 in docs/attacks.md.
 #[test]
 fn manager_catches_up_after_key_rotation_and_log_purge() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -87,7 +87,7 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
 }
 
 /// Rolls a manager's whole disk back to before a change that it had applied.
-// Case 29.
+// Covers case 29 in docs/attacks.md.
 #[test]
 fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let Some(nodes) = nodes::<3>() else { return };

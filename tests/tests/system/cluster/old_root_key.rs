@@ -16,7 +16,7 @@ fn file(node: &Node, name: &str) -> String {
     node.scratch().path(name).to_str().expect("test paths are UTF-8").to_owned()
 }
 
-// Cases C61, C63, C64.
+// Covers cases C61, C63, C64 in docs/attacks.md.
 #[test]
 fn root_rotation_survives_full_disk_and_erases_old_key() {
     let Some([first, second, third]) = nodes::<3>() else { return };

@@ -33,7 +33,7 @@ fn is_connected(worker: &Node) -> bool {
 
 /// One manager misses a root rotation and has to catch up by asking the others. Then the whole
 /// cluster is down for more than a year.
-// Cases C54, C67.
+// Covers cases C54, C67 in docs/attacks.md.
 #[test]
 fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let Some(nodes) = nodes_with_clocks::<3>() else { return };
@@ -68,7 +68,7 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
 
 /// The worker first returns with an expired certificate after a root rotation, and then without its
 /// files.
-// Case C54.
+// Covers case C54 in docs/attacks.md.
 #[test]
 fn worker_reenrolls_with_its_key_or_a_token() {
     let Some(nodes) = nodes_with_clocks::<2>() else { return };

@@ -62,7 +62,7 @@ fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
 }
 
 /// Runs two consecutive rotations under load.
-// Case C59.
+// Covers case C59 in docs/attacks.md.
 #[test]
 fn no_call_fails_during_two_root_rotations() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -95,7 +95,7 @@ fn no_call_fails_during_two_root_rotations() {
 }
 
 /// An abort in any phase keeps the original root CA, and a later rotation succeeds.
-// Case C56.
+// Covers case C56 in docs/attacks.md.
 #[test]
 fn root_rotation_can_be_aborted_and_retried() {
     let Some(nodes) = nodes::<3>() else { return };
@@ -122,7 +122,7 @@ fn root_rotation_can_be_aborted_and_retried() {
 }
 
 /// Kills the leader repeatedly. Each new leader resumes the rotation from the replicated state.
-// Case C53.
+// Covers case C53 in docs/attacks.md.
 #[test]
 fn root_rotation_survives_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };

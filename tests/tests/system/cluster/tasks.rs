@@ -20,7 +20,7 @@ fn lines(by: &Node, text: &str) -> usize {
     by.coffer(&["service", "logs", "web"]).stdout.matches(text).count()
 }
 
-// Cases 61, D8.
+// Covers cases 61, D8 in docs/attacks.md.
 #[test]
 fn worker_task_reads_its_secret_and_follows_rotations() {
     let Some(nodes) = nodes::<2>() else { return };

@@ -53,7 +53,7 @@ fn try_all<T: PartialEq + std::fmt::Debug>(
     println!("{states} states");
 }
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn file_replacement_is_atomic_under_power_loss() {
     let put = |disk: &FaultyDisk, bytes: &Vec<u8>| replace(disk, NAME, bytes).unwrap();

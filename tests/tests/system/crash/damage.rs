@@ -82,7 +82,7 @@ fn two_segments(size: usize) -> LogHistory {
 const END_OF_FIRST: usize = 6 * BLOCK;
 const END_OF_SECOND: usize = 5 * BLOCK;
 
-// Case 27.
+// Covers case 27 in docs/attacks.md.
 #[test]
 fn flipped_byte_is_reported_with_file_and_block() {
     let (history, started, mut tried) = (two_segments(150), Instant::now(), 0);
@@ -117,7 +117,7 @@ fn flipped_byte_is_reported_with_file_and_block() {
     println!("{tried} flips in {:?}", started.elapsed());
 }
 
-// Case 30.
+// Covers case 30 in docs/attacks.md.
 #[test]
 fn truncated_segment_is_reported_at_its_end() {
     let image = two_segments(WIDE).disk.image();
@@ -134,7 +134,7 @@ fn truncated_segment_is_reported_at_its_end() {
     }
 }
 
-// Case 30.
+// Covers case 30 in docs/attacks.md.
 #[test]
 fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
     let history = two_segments(WIDE);
@@ -175,7 +175,7 @@ fn covered_blocks() -> impl Iterator<Item = (String, usize)> {
     of(1, END_OF_FIRST).chain(of(2, END_OF_SECOND))
 }
 
-// Cases 30, 31.
+// Covers cases 30, 31 in docs/attacks.md.
 #[test]
 fn hole_or_wrong_length_in_mid_log_is_rejected() {
     let image = two_segments(WIDE).disk.image();
@@ -191,7 +191,7 @@ fn hole_or_wrong_length_in_mid_log_is_rejected() {
     }
 }
 
-// Case 28.
+// Covers case 28 in docs/attacks.md.
 #[test]
 fn swapped_batches_are_reported_at_the_earlier_offset() {
     let image = two_segments(WIDE).disk.image();
@@ -207,7 +207,7 @@ fn swapped_batches_are_reported_at_the_earlier_offset() {
     }
 }
 
-// Cases 29, 30.
+// Covers cases 29, 30 in docs/attacks.md.
 #[test]
 fn old_batch_replayed_after_the_end_is_ignored() {
     let history = two_segments(WIDE);
@@ -230,7 +230,7 @@ fn old_batch_replayed_after_the_end_is_ignored() {
     }
 }
 
-// Case 31.
+// Covers case 31 in docs/attacks.md.
 #[test]
 fn bad_length_in_unsealed_batch_drops_only_that_batch() {
     let history = two_segments(WIDE);
@@ -250,7 +250,7 @@ fn bad_length_in_unsealed_batch_drops_only_that_batch() {
     }
 }
 
-// Case 28.
+// Covers case 28 in docs/attacks.md.
 #[test]
 fn segment_from_another_node_is_rejected() {
     let image = two_segments(WIDE).disk.image();
@@ -278,7 +278,7 @@ fn segment_from_another_node_is_rejected() {
 
 /// Rolling back the newest segment looks like an older disk, which only the cluster can detect. A
 /// rollback of any other segment is detected, because the next segment records where it ended.
-// Case 29.
+// Covers case 29 in docs/attacks.md.
 #[test]
 fn rolled_back_segment_is_rejected_unless_newest() {
     let mut rng = SeededRng::new(SeededRng::seed());
@@ -302,7 +302,7 @@ fn rolled_back_segment_is_rejected_unless_newest() {
     is_refused_at(&put_back, &segment(1), "an older copy", 3 * BLOCK..=3 * BLOCK);
 }
 
-// Case 30.
+// Covers case 30 in docs/attacks.md.
 #[test]
 fn missing_unpurged_segment_is_detected() {
     let mut rng = SeededRng::new(SeededRng::seed());

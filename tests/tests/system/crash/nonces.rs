@@ -51,7 +51,7 @@ impl Sealed {
     }
 }
 
-// Case 32.
+// Covers case 32 in docs/attacks.md.
 #[test]
 fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut rng = SeededRng::new(SeededRng::seed());
@@ -76,7 +76,7 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     println!("{} batches, {copies} copies of a disk", sealed.0.len());
 }
 
-// Case 32.
+// Covers case 32 in docs/attacks.md.
 #[test]
 fn nonce_check_detects_reuse() {
     let twice = std::panic::catch_unwind(|| {

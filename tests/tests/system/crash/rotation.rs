@@ -162,7 +162,7 @@ fn is_flush(operation: &Operation) -> bool {
     matches!(operation, Operation::Flush { .. } | Operation::FlushNames { .. })
 }
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn key_rotation_survives_a_crash_at_any_flush() {
     let scratch = Scratch::new();

@@ -86,7 +86,7 @@ fn note_values(running: &Running, drawn: &mut SeenNonces) {
     }
 }
 
-// Case 32.
+// Covers case 32 in docs/attacks.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let scratch = Scratch::new();

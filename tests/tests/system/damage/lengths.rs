@@ -33,7 +33,7 @@ fn newest(node: &Node, folder: &str, end: &str) -> String {
     format!("{folder}/{}", newest.expect("a matching file exists"))
 }
 
-// Case 31.
+// Covers case 31 in docs/attacks.md.
 #[test]
 fn huge_lengths_are_rejected_without_large_allocations() {
     let Some(node) = stopped_cluster() else { return };

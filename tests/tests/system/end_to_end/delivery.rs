@@ -31,7 +31,7 @@ fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
     wait_for("the task", || first_with_argument(&marker)).pid
 }
 
-// Cases 62, D45.
+// Covers cases 62, D45 in docs/attacks.md.
 #[test]
 fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     let Some(node) = node() else { return };
@@ -127,7 +127,7 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
     node.assert_nothing_runs();
 }
 
-// Case D11.
+// Covers case D11 in docs/attacks.md.
 #[test]
 fn task_without_free_descriptors_is_rejected_cleanly() {
     let Some(node) = node() else { return };

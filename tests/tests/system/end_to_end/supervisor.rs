@@ -28,7 +28,7 @@ fn supervised(node: &Node) -> Daemon<'_> {
     supervisor
 }
 
-// Cases 60, D1, D2, D6.
+// Covers cases 60, D1, D2, D6 in docs/attacks.md.
 #[test]
 fn supervised_task_survives_a_daemon_kill() {
     let Some(node) = node() else { return };
@@ -195,7 +195,7 @@ fn task_keeps_running_until_its_locked_manager_leaves() {
     node.assert_nothing_runs();
 }
 
-// Case D41.
+// Covers case D41 in docs/attacks.md.
 #[test]
 fn pollers_are_woken_after_a_daemon_restart() {
     let Some(node) = node() else { return };
@@ -221,7 +221,7 @@ fn pollers_are_woken_after_a_daemon_restart() {
     supervisor.stop();
 }
 
-// Case D41.
+// Covers case D41 in docs/attacks.md.
 #[test]
 fn open_version_stays_readable_across_daemon_restarts() {
     let Some(node) = node() else { return };
@@ -252,7 +252,7 @@ fn open_version_stays_readable_across_daemon_restarts() {
     node.assert_nothing_runs();
 }
 
-// Cases D7, D40.
+// Covers cases D7, D40 in docs/attacks.md.
 #[test]
 fn hung_daemon_is_replaced_and_tasks_keep_running() {
     let Some(node) = node() else { return };
@@ -287,7 +287,7 @@ fn hung_daemon_is_replaced_and_tasks_keep_running() {
     node.assert_nothing_runs();
 }
 
-// Case D4.
+// Covers case D4 in docs/attacks.md.
 #[test]
 fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     let Some(node) = node() else { return };
@@ -316,7 +316,7 @@ fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     node.assert_nothing_runs();
 }
 
-// Case D15.
+// Covers case D15 in docs/attacks.md.
 #[test]
 fn task_is_replaced_when_its_fuse_connection_is_aborted() {
     let Some(node) = node() else { return };

@@ -280,7 +280,7 @@ fn task_sees_only_its_granted_secrets() {
     daemon.stop();
 }
 
-// Cases D3, D5.
+// Covers cases D3, D5 in docs/attacks.md.
 #[test]
 fn unsupervised_task_dies_and_restarts_with_the_daemon() {
     let Some(node) = Node::for_test() else { return };

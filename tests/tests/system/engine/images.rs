@@ -33,7 +33,7 @@ pub(super) fn states(node: &Node, service: &str) -> String {
     node.coffer(&["service", "ps", "--no-trunc", "--format", format, service]).stdout
 }
 
-// Case D47.
+// Covers case D47 in docs/attacks.md.
 #[test]
 fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let Some((engine, image, node)) = node() else { return };
@@ -80,7 +80,7 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
 }
 
 #[test]
-fn container_exit_is_reported_and_cleaned_up() {
+fn exited_container_is_reported_and_removed() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = node.start_cluster();
     let create = |name: &str, flags: &[&str], command: &[&str]| {

@@ -38,7 +38,7 @@ fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
     }
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn invalid_http2_closes_the_connection() {
     let Some(node) = Node::for_test() else { return };
@@ -75,7 +75,7 @@ fn invalid_http2_closes_the_connection() {
 }
 
 /// Sends endless headers, and calls that are reset as soon as they are opened.
-// Cases 51, 52.
+// Covers cases 51, 52 in docs/attacks.md.
 #[test]
 fn frame_floods_on_the_socket_use_little_memory() {
     let Some(node) = Node::for_test() else { return };
@@ -112,7 +112,7 @@ fn frame_floods_on_the_socket_use_little_memory() {
     daemon.stop();
 }
 
-// Cases 22, 50, 52.
+// Covers cases 22, 50, 52 in docs/attacks.md.
 #[test]
 fn idle_connections_are_evicted_for_active_clients() {
     let Some(node) = Node::for_test() else { return };
@@ -163,7 +163,7 @@ fn idle_connections_are_evicted_for_active_clients() {
 
 /// The user sends the HTTP/2 preface or one complete request and then goes idle, or sends huge
 /// messages that never finish.
-// Cases 50, 52.
+// Covers cases 50, 52 in docs/attacks.md.
 #[test]
 fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     if !is_root() {

@@ -54,7 +54,7 @@ fn disconnected_client_frees_its_connection_slot() {
     daemon.stop();
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn malformed_http1_requests_get_clear_errors() {
     let Some(node) = Node::for_test() else { return };

@@ -19,7 +19,7 @@ fn size(name: &str, small: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(small)
 }
 
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[test]
 fn many_watchers_are_notified_in_bounded_time_and_memory() {
     let Some(node) = Node::for_test() else { return };
@@ -48,7 +48,7 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
     daemon.stop();
 }
 
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[test]
 fn thousands_of_rotations_keep_versions_and_memory_bounded() {
     let Some(node) = Node::for_test() else { return };
@@ -85,7 +85,7 @@ const BATCH: usize = 1_000;
 /// log.
 const SECRET_KIB_MAX: u64 = 2;
 
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[test]
 fn cost_per_secret_stays_constant_as_the_store_grows() {
     let Some(node) = Node::for_test() else { return };

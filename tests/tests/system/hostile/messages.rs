@@ -15,7 +15,7 @@ fn new_value(spec: &[u8]) -> Vec<u8> {
     field(1, &[field(1, spec), field(2, b"value")].concat())
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn invalid_utf8_is_rejected_in_every_field() {
     let Some(node) = Node::for_test() else { return };
@@ -55,7 +55,7 @@ fn invalid_utf8_is_rejected_in_every_field() {
 }
 
 /// Nests as many groups as fit in one request, inside an unknown field.
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn deeply_nested_messages_are_rejected_by_every_call() {
     let Some(node) = Node::for_test() else { return };
@@ -90,7 +90,7 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
     daemon.stop();
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn million_tiny_fields_use_bounded_memory() {
     let Some(node) = Node::for_test() else { return };
@@ -128,7 +128,7 @@ fn million_tiny_fields_use_bounded_memory() {
     daemon.stop();
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn oversized_message_is_rejected_without_buffering() {
     let Some(node) = Node::for_test() else { return };

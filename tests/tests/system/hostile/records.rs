@@ -27,7 +27,7 @@ fn initial_records(node: &Node) -> Vec<(String, String)> {
     all
 }
 
-// Case 58.
+// Covers case 58 in docs/attacks.md.
 #[test]
 fn rejected_and_undecodable_calls_are_audited() {
     let Some(node) = Node::for_test() else { return };
@@ -63,7 +63,7 @@ fn rejected_and_undecodable_calls_are_audited() {
     daemon.stop();
 }
 
-// Case 8.
+// Covers case 8 in docs/attacks.md.
 #[test]
 fn user_without_socket_access_leaves_no_audit_record() {
     let Some(node) = Node::for_test() else { return };

@@ -41,7 +41,7 @@ fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
     DiskKey::filled(|key| key.copy_from_slice(bytes)).unwrap()
 }
 
-// Case 35.
+// Covers case 35 in docs/attacks.md.
 #[test]
 fn locked_disk_holds_no_plaintext_key() {
     let Some(node) = Node::for_test() else { return };
@@ -87,7 +87,7 @@ fn locked_disk_holds_no_plaintext_key() {
 
 /// No matter when the daemon is killed, either the disk is unlocked or the operator has seen the
 /// key.
-// Case 35.
+// Covers case 35 in docs/attacks.md.
 #[test]
 fn crash_while_locking_the_disk_loses_nothing() {
     let Some(node) = Node::for_test() else { return };

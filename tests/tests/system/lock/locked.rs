@@ -10,7 +10,7 @@ use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, 
 /// A well-formed but wrong key.
 const OTHER: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
-// Case 35.
+// Covers case 35 in docs/attacks.md.
 #[test]
 fn restarted_manager_serves_nothing_until_unlocked() {
     let Some(node) = Node::for_test() else { return };
@@ -101,7 +101,7 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
     daemon.stop();
 }
 
-// Case 35.
+// Covers case 35 in docs/attacks.md.
 #[test]
 fn a_locked_manager_can_leave_by_force() {
     let Some(node) = Node::for_test() else { return };
@@ -134,7 +134,7 @@ fn cluster_created_with_autolock_unlocks_after_a_crash() {
     daemon.stop();
 }
 
-// Case 34.
+// Covers case 34 in docs/attacks.md.
 #[test]
 fn rotated_unlock_key_replaces_the_old_one() {
     let Some(node) = Node::for_test() else { return };

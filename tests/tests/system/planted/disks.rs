@@ -34,7 +34,7 @@ fn signal(daemon: &Daemon, signal: Signal) {
     kill_process(pid.expect("the PID is valid"), signal).expect("the daemon is our child process");
 }
 
-// Case 44.
+// Covers case 44 in docs/attacks.md.
 #[test]
 fn acknowledged_writes_survive_power_loss() {
     let check = "acknowledged_writes_survive_power_loss";
@@ -61,7 +61,7 @@ fn acknowledged_writes_survive_power_loss() {
     });
 }
 
-// Case 45.
+// Covers case 45 in docs/attacks.md.
 #[test]
 fn nothing_is_acknowledged_after_a_failed_flush() {
     let check = "nothing_is_acknowledged_after_a_failed_flush";

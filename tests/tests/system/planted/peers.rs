@@ -21,7 +21,7 @@ const FAR_TERM: u64 = 1_000_000;
 #[derive(Clone, PartialEq, Message)]
 struct Empty {}
 
-// Case 12.
+// Covers case 12 in docs/attacks.md.
 #[test]
 fn audit_names_the_manager_that_forwarded_a_call() {
     let check = "audit_names_the_manager_that_forwarded_a_call";
@@ -93,7 +93,7 @@ fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec
     (impostor, daemons)
 }
 
-// Cases 11, 13, 14.
+// Covers cases 11, 13, 14 in docs/attacks.md.
 #[test]
 fn raft_calls_from_a_demoted_manager_are_rejected() {
     assert_check_finds(
@@ -109,7 +109,7 @@ fn raft_calls_from_a_demoted_manager_are_rejected() {
     );
 }
 
-// Cases 11, 13, 14.
+// Covers cases 11, 13, 14 in docs/attacks.md.
 #[test]
 fn raft_calls_from_a_removed_manager_are_rejected() {
     assert_check_finds(

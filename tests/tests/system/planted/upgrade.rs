@@ -107,7 +107,7 @@ fn make_leader(places: &[ManagerSlot<'_>; 3], wanted: usize, program: [fn(&Node)
     });
 }
 
-// Case 49.
+// Covers case 49 in docs/attacks.md.
 #[test]
 fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     if !super::has_bugs() {
@@ -148,8 +148,9 @@ fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     let first = (leader(&nodes) + 1) % 3;
     places[first].restart_as(newer);
     let (known, next) = (Level::known().0, next_level());
-    let early =
-        format!("this operation requires feature level {next}, but the cluster is at level {known}");
+    let early = format!(
+        "this operation requires feature level {next}, but the cluster is at level {known}"
+    );
     let refused = |node: &Node| change_label(node).stderr.contains(&early);
     assert!(refused(nodes[first]));
     let mut programs: [fn(&Node) -> Command; 3] = [older; 3];

@@ -138,7 +138,7 @@ fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &At
     leader(&nodes.each_ref());
 }
 
-// Cases 50, 51, 52.
+// Covers cases 50, 51, 52 in docs/attacks.md.
 #[test]
 fn rotations_and_elections_continue_under_attack() {
     let Some(nodes) = nodes::<3>() else { return };

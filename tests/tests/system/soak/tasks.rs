@@ -32,7 +32,7 @@ impl ResourceUsage {
     }
 }
 
-// Cases D39, D44.
+// Covers cases D39, D44 in docs/attacks.md.
 #[test]
 fn long_running_tasks_leak_no_memory_or_descriptors() {
     if !crate::can_inspect_daemons() {

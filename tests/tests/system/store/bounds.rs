@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use super::lines;
 
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[test]
 fn memory_budget_rejects_writes_but_allows_reads() {
     let Some(node) = Node::for_test() else { return };
@@ -40,7 +40,7 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     daemon.stop();
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     let Some(node) = Node::for_test() else { return };

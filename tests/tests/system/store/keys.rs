@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use super::{audit, versions_of};
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn data_key_rotation_survives_a_kill() {
     let Some(node) = Node::for_test() else { return };
@@ -35,7 +35,7 @@ fn data_key_rotation_survives_a_kill() {
     daemon.stop();
 }
 
-// Cases 55, 57, 58.
+// Covers cases 55, 57, 58 in docs/attacks.md.
 #[test]
 fn every_call_is_audited_once_without_its_value() {
     let Some(node) = Node::for_test() else { return };

@@ -165,7 +165,7 @@ fn fusefs_works() -> bool {
     std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok()
 }
 
-// Case 9.
+// Covers case 9 in docs/attacks.md.
 #[test]
 fn batch_create_is_atomic() {
     let Some(node) = Node::for_test() else { return };

@@ -64,7 +64,7 @@ fn order_and_numbering_survive_reopening() {
     assert!(verify(folder.path(), &|| false).is_err(), "verification stops when canceled");
 }
 
-// Case 56.
+// Covers case 56 in docs/attacks.md.
 #[test]
 fn tampering_breaks_the_chain_but_torn_writes_do_not() {
     let folder = coffer_testkit::folder();
@@ -89,7 +89,7 @@ fn tampering_breaks_the_chain_but_torn_writes_do_not() {
     assert_eq!(verify(folder.path(), &|| true), Ok((1, 4)));
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn opens_from_many_processes_use_bounded_memory() {
     let mut waiting = OpenBuffer::default();
@@ -109,7 +109,7 @@ fn opens_from_many_processes_use_bounded_memory() {
     assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn sustained_opens_do_not_evict_other_records() {
     let (mut waiting, mut lines, mut times, mut written_at) = (OpenBuffer::default(), 0, 0, 0);
@@ -143,7 +143,7 @@ fn first_open_of_secret_is_logged_promptly_despite_flood() {
     assert_eq!(waiting.take(0), [(prize, (Timestamp::default(), 1))]);
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn long_program_path_is_truncated() {
     let long = "/\u{1}\u{1f600}".repeat(1_000);

@@ -20,7 +20,7 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn stalled_sink_blocks_nothing_and_reports_missed_records() {
     let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());

@@ -67,7 +67,7 @@ pub struct Backend {
     pub quota: Arc<Semaphore>,
     /// The caller's memory quota for list requests, which wait until enough is available.
     pub lists: Arc<Semaphore>,
-    /// Lets a change that takes several calls finish even if its client disconnects.
+    /// Runs a multi-call change to completion, even if the client disconnects.
     pub protect: Protect,
 }
 

@@ -282,7 +282,7 @@ pub fn may(caller: Caller, call: Call) -> bool {
 mod tests {
     use super::*;
 
-    // Case 8.
+    // Covers case 8 in docs/attacks.md.
     #[test]
     fn call_numbers_and_paths_are_unique() {
         for (call, number, path, _) in CALLS {
@@ -314,7 +314,7 @@ mod tests {
         }
     }
 
-    // Case 70.
+    // Covers case 70 in docs/attacks.md.
     #[test]
     fn cluster_critical_calls_require_root_or_admin() {
         let of = |is: fn(&CallRule) -> bool| {
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(of(|who| matches!(who, CallRule::Admin(_))), admins);
     }
 
-    // Case 8.
+    // Covers case 8 in docs/attacks.md.
     #[test]
     fn unauthenticated_callers_can_only_probe_and_request_certificates() {
         let open = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));

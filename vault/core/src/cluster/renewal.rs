@@ -92,7 +92,7 @@ mod tests {
         ahead_ns.iter().enumerate().map(|(at, one)| (at.to_string(), difference(one))).collect()
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn renewals_are_rate_limited_per_node() {
         let (mut renewals, node) = (Renewals::default(), |n| NodeId::from_entropy([n; 17]));

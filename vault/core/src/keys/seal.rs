@@ -355,7 +355,7 @@ mod tests {
         }
     }
 
-    // Case 28.
+    // Covers case 28 in docs/attacks.md.
     #[test]
     fn wrong_context_or_key_is_rejected() {
         let here = context();
@@ -372,7 +372,7 @@ mod tests {
         }
     }
 
-    // Case 27.
+    // Covers case 27 in docs/attacks.md.
     #[test]
     fn flipped_bit_is_rejected_and_buffer_is_zeroed() {
         for at in 0..sealed().text.len() {

@@ -130,7 +130,7 @@ mod tests {
         }
     }
 
-    // Case 34.
+    // Covers case 34 in docs/attacks.md.
     #[test]
     fn malformed_keys_all_give_the_same_error() {
         let key = UnlockKey::new(&[7; 32]).to_text();
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(KeyTextError.to_string(), "invalid key string");
     }
 
-    // Case 34.
+    // Covers case 34 in docs/attacks.md.
     #[test]
     fn keys_are_equal_only_if_all_bytes_match() {
         let key = UnlockKey::new(&[7; 32]);

@@ -121,7 +121,7 @@ mod tests {
         known
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[test]
     fn only_managers_can_report_a_forwarded_address() {
         use Rank::{Manager, Node, Stranger};

@@ -145,7 +145,7 @@ mod tests {
         closed
     }
 
-    // Case 55.
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn subuid_range_counts_as_one_user() {
         let subuid = "alice:100000:65536\n1001:165536:65536\nbroken\n:::\n";
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[test]
     fn busiest_address_loses_its_oldest_connection() {
         for (total, each, from, expected) in [

@@ -372,7 +372,7 @@ fn plan_size_is_bounded() {
 }
 
 /// All tasks fail at the same instant, so their restart delays also expire together.
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[test]
 fn many_failed_tasks_are_replaced_in_full_batches() {
     let commands = 5;

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
     use crate::secret::VersionRef;
 
-    // Case 3.
+    // Covers case 3 in docs/attacks.md.
     #[test]
     fn version_labels_must_be_non_numeric_words() {
         for (text, is_label, is_own) in [

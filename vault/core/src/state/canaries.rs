@@ -141,10 +141,10 @@ impl State {
         };
         let why = match self.reverted_canary(object) {
             Some(CanaryOutcome { version, .. }) if to < current => format!(
-                "in use again: the canary of version {version} was already rolled back. To go further back: coffer {class} activate {name}@{to}"
+                "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {name}@{to}"
             ),
             Some(CanaryOutcome { version, .. }) => {
-                format!("in use again: the canary of version {version} was already rolled back")
+                format!("active because the canary of version {version} was already rolled back")
             }
             None if to > current => format!(
                 "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {name}@{to}"

@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(requests.iter().count(), REQUESTS_KEPT);
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[test]
     fn large_outcomes_are_evicted_by_object_count() {
         let mut requests = Requests::default();

@@ -260,7 +260,7 @@ fn restored(state: &State) -> State {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    // Case 9.
+    // Covers case 9 in docs/attacks.md.
     #[test]
     fn invariants_hold_after_any_command_sequence(
         steps in prop::collection::vec(step(), 1..40),

@@ -201,7 +201,7 @@ mod tests {
         }
     }
 
-    // Case 7.
+    // Covers case 7 in docs/attacks.md.
     #[test]
     fn paging_visits_all_names_in_order() {
         let table = table();

@@ -149,7 +149,7 @@ fn secret_records_index_and_time_of_its_entry() {
     assert_eq!(secret.current(), 1);
 }
 
-// Case 2.
+// Covers case 2 in docs/attacks.md.
 #[test]
 fn name_conflicts_ignore_case() {
     let mut state = cluster();
@@ -223,7 +223,7 @@ fn secret_in_use_cannot_be_removed() {
     assert!(state.secrets().is_empty());
 }
 
-// Case 5.
+// Covers case 5 in docs/attacks.md.
 #[test]
 fn grant_must_match_secret_id_and_name() {
     let mut state = cluster();
@@ -374,7 +374,7 @@ fn retried_rotation_returns_its_original_number() {
     assert_eq!(numbers(&state, 5), [1, 2, 3]);
 }
 
-// Case 9.
+// Covers case 9 in docs/attacks.md.
 #[test]
 fn multi_secret_rotation_is_atomic() {
     let mut state = with_secret();
@@ -392,7 +392,7 @@ fn multi_secret_rotation_is_atomic() {
     assert!(matches!(refused, Outcome::Refused(Refusal::NamedTwice { .. })), "{refused:?}");
 }
 
-// Case 9.
+// Covers case 9 in docs/attacks.md.
 #[test]
 fn batch_with_a_name_conflict_creates_nothing() {
     let mut state = with_secret();
@@ -490,7 +490,7 @@ fn own_values(state: &State) -> Vec<SealedAt> {
     state.cluster().unwrap().own().map(|(what, ..)| what).collect()
 }
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn values_are_never_resealed_under_an_older_key() {
     let mut state = with_secret();
@@ -534,7 +534,7 @@ fn memory_usage_tracks_additions_and_removals() {
     assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
 }
 
-// Case 33.
+// Covers case 33 in docs/attacks.md.
 #[test]
 fn new_values_under_an_old_key_are_rejected() {
     let mut state = with_secret();

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
     use crate::testing::{self, limits};
 
-    // Cases 40, 49.
+    // Covers cases 40, 49 in docs/attacks.md.
     #[tokio::test]
     async fn outdated_daemon_refuses_to_start_and_names_required_version() {
         let folder = coffer_testkit::folder();

@@ -59,7 +59,7 @@ impl GuessCharge<'_> {
     /// new version and so appears in the audit log.
     pub fn refund(self) {
         if let Some(key) = self.key {
-            self.manager.rate_limits.give_back(RateLimitKind::Guesses, key);
+            self.manager.rate_limits.refund(RateLimitKind::Guesses, key);
         }
     }
 }

@@ -86,9 +86,9 @@ impl RateLimits {
     }
 
     /// Refunds one call.
-    pub(super) fn give_back(&self, what: RateLimitKind, key: LimitKey) {
+    pub(super) fn refund(&self, what: RateLimitKind, key: LimitKey) {
         if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
-            bucket.give_back();
+            bucket.refund();
         }
     }
 

@@ -329,7 +329,7 @@ fn payloads_round_trip_and_match_golden_bytes() {
     }
 }
 
-// Cases 40, 52.
+// Covers cases 40, 52 in docs/attacks.md.
 #[test]
 fn unknown_action_is_an_error() {
     // A command with action number 99, and an entry of an unknown kind.
@@ -352,7 +352,7 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
     stored::Entry { payload }.encode_to_vec()
 }
 
-// Case 40.
+// Covers case 40 in docs/attacks.md.
 #[test]
 fn unsupported_command_error_reports_the_required_level() {
     let (known, next) = (Level::known(), next_level());
@@ -380,7 +380,7 @@ fn unsupported_feature_level_error_reports_the_required_version() {
     assert_eq!(decode_payload_up_to(level, &bytes[..]).unwrap(), payload(raise));
 }
 
-// Cases 40, 49.
+// Covers cases 40, 49 in docs/attacks.md.
 #[test]
 fn unsupported_cluster_record_error_reports_the_required_version() {
     let mut cluster = object::cluster_to(&create_cluster().cluster);
@@ -390,7 +390,7 @@ fn unsupported_cluster_record_error_reports_the_required_version() {
     assert!(said.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{said}");
 }
 
-// Case 52.
+// Covers case 52 in docs/attacks.md.
 #[test]
 fn corrupted_payloads_never_panic() {
     let all = actions().into_iter().chain(later_actions()).chain(nodes::node_actions());
@@ -424,7 +424,7 @@ fn state() -> State {
     state
 }
 
-// Case C21.
+// Covers case C21 in docs/attacks.md.
 #[test]
 fn state_is_restored_from_snapshot_records() {
     let state = state();

@@ -61,7 +61,7 @@ impl Envelope {
 mod tests {
     use super::*;
 
-    // Case 41.
+    // Covers case 41 in docs/attacks.md.
     #[test]
     fn cluster_epoch_and_recipient_must_match() {
         let (here, there) = (ClusterId::from_entropy([1; 17]), ClusterId::from_entropy([2; 17]));

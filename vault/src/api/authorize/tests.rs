@@ -88,7 +88,7 @@ async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bo
     (code_of(&response), is_behind.load(Ordering::Relaxed))
 }
 
-// Cases 8, 58, 70.
+// Covers cases 8, 58, 70 in docs/attacks.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn disallowed_calls_are_rejected_and_audited() {
     let (_folder, daemon) = daemon().await;

@@ -35,8 +35,8 @@ async fn scan_in<T: Send + 'static>(
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let permit = permit_from(permits, is_owner)?;
-    // The scan uses this `Arc` to detect cancellation, because it is dropped when the call ends or
-    // is canceled.
+    // This `Arc` is dropped when the call returns or is canceled, which lets the scan detect
+    // cancellation.
     let caller = Arc::new(());
     let waits = Arc::downgrade(&caller);
     let reading = spawn_blocking(move || {
@@ -62,7 +62,7 @@ mod tests {
         }
     }
 
-    // Case 50.
+    // Covers case 50 in docs/attacks.md.
     #[tokio::test]
     async fn non_root_scans_are_exclusive_and_cancelable() {
         static PERMITS: Semaphore = Semaphore::const_new(1);

@@ -52,7 +52,7 @@ impl Nodes for Daemon {
             node: Some(v1::Node { role_obstacle, ..shown }),
             index: view.state.index(),
         };
-        Ok(convert::touching(answer, vec![node.id.object()]))
+        Ok(convert::response_for_objects(answer, vec![node.id.object()]))
     }
 
     async fn update(

@@ -31,7 +31,7 @@ type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
 
 fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
     let Changed { index, objects, .. } = changed;
-    convert::touching(v1::ChangeResponse { index }, objects)
+    convert::response_for_objects(v1::ChangeResponse { index }, objects)
 }
 
 fn bounded<T>(many: Vec<T>) -> Result<Vec<T>, RequestError> {
@@ -79,7 +79,7 @@ pub(in crate::api) async fn create_secrets(
     let manager = daemon.manager()?;
     let Changed { index, objects, .. } = manager.create_secrets(context, class, drafts).await?;
     let ids = objects.iter().map(ToString::to_string).collect();
-    Ok(convert::touching(v1::CreateValuesResponse { ids, index }, objects))
+    Ok(convert::response_for_objects(v1::CreateValuesResponse { ids, index }, objects))
 }
 
 /// Returns the plugin that supplies a new secret's values, if any.
@@ -239,7 +239,7 @@ pub(in crate::api) async fn inspect_secret(
     }
     let index = view.state.index();
     let response = v1::InspectValueResponse { value: Some(value), index };
-    Ok(convert::showing(response, object.id, object.name.as_str()))
+    Ok(convert::response_for_named_object(response, object.id, object.name.as_str()))
 }
 
 pub(in crate::api) async fn remove_secret(
@@ -300,7 +300,10 @@ pub(in crate::api) async fn rotate_secrets(
         if versions.is_empty() {
             guess.into_iter().for_each(GuessCharge::refund);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
-            return Ok(convert::touching(v1::RotateValuesResponse { numbers, index }, compared));
+            return Ok(convert::response_for_objects(
+                v1::RotateValuesResponse { numbers, index },
+                compared,
+            ));
         }
     }
     let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;
@@ -309,7 +312,7 @@ pub(in crate::api) async fn rotate_secrets(
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
-    Ok(convert::touching(v1::RotateValuesResponse { numbers, index }, objects))
+    Ok(convert::response_for_objects(v1::RotateValuesResponse { numbers, index }, objects))
 }
 
 pub(in crate::api) async fn activate_versions(
@@ -345,7 +348,7 @@ pub(in crate::api) async fn rollback_secrets(
         manager.rollback_secrets(context, class, &references).await?;
     let step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
     let steps = rolled_back.into_iter().map(step).collect();
-    Ok(convert::touching(v1::RollbackValuesResponse { index, steps }, objects))
+    Ok(convert::response_for_objects(v1::RollbackValuesResponse { index, steps }, objects))
 }
 
 pub(in crate::api) async fn destroy_version(

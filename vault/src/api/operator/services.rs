@@ -27,7 +27,7 @@ fn change_response(
     changed: Result<Changed, CallError>,
 ) -> Result<Response<ChangeResponse>, Status> {
     let Changed { index, objects, .. } = changed?;
-    Ok(convert::touching(ChangeResponse { index }, objects))
+    Ok(convert::response_for_objects(ChangeResponse { index }, objects))
 }
 
 /// Converts tasks to messages, sorted by slot and then newest first.
@@ -63,7 +63,7 @@ impl Services for Daemon {
         let manager = self.manager()?;
         let Changed { index, objects, .. } = manager.create_service(context, spec).await?;
         let id = objects.first().map(ToString::to_string).unwrap_or_default();
-        Ok(convert::touching(CreateServiceResponse { id, index }, objects))
+        Ok(convert::response_for_objects(CreateServiceResponse { id, index }, objects))
     }
 
     async fn list_services(
@@ -96,7 +96,11 @@ impl Services for Daemon {
             service.spec.is_volume().then(|| holders::volume(&view.state, &rights, service));
         let service = Some(specs::service(&view.state, &rights, service));
         let index = view.state.index();
-        Ok(convert::showing(InspectServiceResponse { service, index, volume }, id, name))
+        Ok(convert::response_for_named_object(
+            InspectServiceResponse { service, index, volume },
+            id,
+            name,
+        ))
     }
 
     async fn tasks(
@@ -141,7 +145,7 @@ impl Services for Daemon {
             let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
             Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
         });
-        Ok(convert::showing(changes, found.id.object(), found.spec.name.as_str()))
+        Ok(convert::response_for_named_object(changes, found.id.object(), found.spec.name.as_str()))
     }
 
     async fn update_service(
@@ -179,7 +183,7 @@ impl Services for Daemon {
         let RemoveServiceRequest { reference, force } = request.into_inner();
         let Changed { index, objects, .. } =
             manager.remove_service(context, &reference, force).await?;
-        Ok(convert::touching(RemoveServiceResponse { index }, objects))
+        Ok(convert::response_for_objects(RemoveServiceResponse { index }, objects))
     }
 
     async fn kill(
@@ -207,6 +211,10 @@ impl Services for Daemon {
             logs::from_all_nodes(self.output(manager), service.id, logs::range_of(asked));
         self.spawn_for(convert::payer(&request), work);
         let lines = reader.while_allowed(lines, require);
-        Ok(convert::showing(lines, service.id.object(), service.spec.name.as_str()))
+        Ok(convert::response_for_named_object(
+            lines,
+            service.id.object(),
+            service.spec.name.as_str(),
+        ))
     }
 }

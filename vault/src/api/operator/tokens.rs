@@ -38,7 +38,7 @@ impl Tokens for Daemon {
             advertise_addr: own.addr,
             index: own.index,
         };
-        Ok(convert::touching(answer, vec![id.object()]))
+        Ok(convert::response_for_objects(answer, vec![id.object()]))
     }
 
     async fn list(

@@ -22,7 +22,7 @@ fn locked(n: u8) -> DiskKey {
     DiskKey::locked(|bytes| bytes.fill(7), &unlock_key(n), 5).unwrap()
 }
 
-// Case 27.
+// Covers case 27 in docs/attacks.md.
 #[test]
 fn corrupted_or_truncated_file_is_rejected() {
     let key = DiskKey::filled(|bytes| bytes.fill(7)).unwrap();
@@ -38,7 +38,7 @@ fn corrupted_or_truncated_file_is_rejected() {
     }
 }
 
-// Case 34.
+// Covers case 34 in docs/attacks.md.
 #[test]
 fn locked_file_opens_only_with_its_unlock_key() {
     let file = locked(1).to_file(&mut nonces());
@@ -64,7 +64,7 @@ fn with_digest(mut file: Vec<u8>) -> Vec<u8> {
     file
 }
 
-// Case 34.
+// Covers case 34 in docs/attacks.md.
 #[test]
 fn tampered_slot_is_rejected_despite_valid_digest() {
     let file = locked(1).to_file(&mut nonces());

@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(decode(&bytes), Some(all()));
     }
 
-    // Case 31.
+    // Covers case 31 in docs/attacks.md.
     #[test]
     fn malformed_records_are_rejected() {
         for record in all() {

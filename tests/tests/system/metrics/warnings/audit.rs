@@ -74,7 +74,7 @@ fn tamper(node: &Node, older: &Path) {
         .record_applied(filler.chain(page.records.clone()).map(forge).collect());
 }
 
-// Case 55.
+// Covers case 55 in docs/attacks.md.
 #[test]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
     let Some(nodes) = with_clocks::<3>() else { return };

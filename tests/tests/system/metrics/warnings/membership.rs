@@ -41,7 +41,7 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
 
 /// A manager must not erase its state when only one peer reports that it was removed.
 #[test]
-fn removal_reported_by_one_peer_warns_but_keeps_files() {
+fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let (gone, gone_id) = (&all[2], id(&nodes[2]));

@@ -40,7 +40,7 @@ fn manager_is_trusted_about_its_own_keys() {
 }
 
 /// Manager 9 was removed while the worker was offline, and still has its old key.
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn single_manager_cannot_replace_the_trusted_list() {
     let cases: &[Case<[&[u8]; 2]>] = &[
@@ -92,7 +92,7 @@ fn fake_managers_are_dropped_once_honest_ones_return() {
 }
 
 /// Manager 9 was removed. It lists the other managers with its own key in place of theirs.
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_cannot_supply_keys_for_others() {
     let as_nine = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };

@@ -75,7 +75,7 @@ fn reply_from_an_unknown_key_is_not_trusted() {
     assert!(!reply(None).has_leader);
 }
 
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn removed_manager_is_rejected_regardless_of_its_reports() {
     let mut peers = PeerSet::default();
@@ -87,7 +87,7 @@ fn removed_manager_is_rejected_regardless_of_its_reports() {
     assert!(peers.dispute().is_some());
 }
 
-// Cases 13, 47.
+// Covers cases 13, 47 in docs/attacks.md.
 #[test]
 fn two_removed_managers_cannot_outvote_an_honest_one() {
     let mut peers = PeerSet::default();

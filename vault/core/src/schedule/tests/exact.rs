@@ -123,7 +123,7 @@ fn update_fails_if_long_running_task_exits_early() {
 /// If one command both creates a task and starts an update, the task was planned before the update
 /// and is not part of it.
 #[test]
-fn task_created_as_an_update_begins_is_not_monitored() {
+fn task_created_at_update_start_is_not_monitored() {
     for (state, progress) in
         [(TaskState::Failed, Progress::Running), (TaskState::Running, Progress::Done)]
     {

@@ -119,7 +119,7 @@ impl Drill {
     }
 }
 
-// Case C57.
+// Covers case C57 in docs/attacks.md.
 #[test]
 fn node_can_join_in_every_rotation_phase() {
     for phase in PHASES {
@@ -137,7 +137,7 @@ fn node_can_join_in_every_rotation_phase() {
     }
 }
 
-// Case C58.
+// Covers case C58 in docs/attacks.md.
 #[test]
 fn roles_can_change_in_every_rotation_phase() {
     for phase in PHASES {

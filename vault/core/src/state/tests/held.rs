@@ -187,7 +187,7 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
     assert_eq!(state.tasks().get(task(31)).unwrap().held, [held(5, 1)]);
 }
 
-// Case 50.
+// Covers case 50 in docs/attacks.md.
 #[test]
 fn report_that_changes_nothing_is_filtered_out() {
     let mut state = with_tasks();

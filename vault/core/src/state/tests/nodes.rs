@@ -210,7 +210,7 @@ fn removed_nodes_are_pruned_after_their_certificates_expire() {
 }
 
 /// Models many nodes that joined within an hour, so that their certificates expire together.
-// Case 54.
+// Covers case 54 in docs/attacks.md.
 #[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
 #[test]
 fn pruning_many_removed_nodes_is_fast() {

@@ -87,7 +87,7 @@ fn token_expires_according_to_log_time() {
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
 }
 
-// Case C50.
+// Covers case C50 in docs/attacks.md.
 #[test]
 fn token_admits_no_more_nodes_than_its_use_limit() {
     let mut state = with_token(None, Some(10));
@@ -101,7 +101,7 @@ fn token_admits_no_more_nodes_than_its_use_limit() {
     assert_eq!(token(&state, 1).used_at, Some(Timestamp::from_nanos(30)));
 }
 
-// Case C49.
+// Covers case C49 in docs/attacks.md.
 #[test]
 fn retried_join_returns_same_node_and_counts_once() {
     let mut state = with_token(None, Some(1));
@@ -118,7 +118,7 @@ fn retried_join_returns_same_node_and_counts_once() {
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
 }
 
-// Cases C12, C13.
+// Covers cases C12, C13 in docs/attacks.md.
 #[test]
 fn another_nodes_key_cannot_join_or_renew() {
     let mut state = with_token(None, None);
@@ -146,7 +146,7 @@ fn another_nodes_key_cannot_join_or_renew() {
     assert_eq!(renewed, Outcome::Refused(Refusal::KeyTaken));
 }
 
-// Case C45.
+// Covers case C45 in docs/attacks.md.
 #[test]
 fn token_admits_only_its_own_role() {
     let mut state = with_token(None, None);
@@ -364,7 +364,7 @@ fn invariant_each_key_has_one_node(state: &State) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    // Cases C21, C49, C50.
+    // Covers cases C21, C49, C50 in docs/attacks.md.
     #[test]
     fn token_uses_and_key_ownership_stay_consistent(
         steps in prop::collection::vec(step(), 1..60),

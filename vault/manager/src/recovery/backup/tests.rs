@@ -98,7 +98,7 @@ fn format_round_trips_and_matches_golden_file() {
     assert_eq!((found, keyring.as_slice(), back), (header(), b"keys".as_slice(), records));
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn corrupted_plaintext_is_rejected() {
     let bytes = plain(&[b"one".to_vec(), b"two".to_vec()]);
@@ -112,7 +112,7 @@ fn corrupted_plaintext_is_rejected() {
     assert!(matches!(read(longer.as_slice()), Err(FormatError::Content { .. })));
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn reordered_or_missing_records_are_rejected() {
     let (one, two) = (plain(&[b"one".to_vec(), b"two".to_vec()]), plain(&[b"one".to_vec()]));
@@ -134,7 +134,7 @@ fn unknown_version_and_foreign_file_have_distinct_errors() {
     }
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn truncated_backup_is_rejected() {
     let (key, recipient) = identity();
@@ -148,7 +148,7 @@ fn truncated_backup_is_rejected() {
     }
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn tampered_chunks_are_rejected() {
     let (key, recipient) = identity();
@@ -175,7 +175,7 @@ fn tampered_chunks_are_rejected() {
     }
 }
 
-// Case 70.
+// Covers case 70 in docs/attacks.md.
 #[test]
 fn wrong_keys_and_foreign_files_give_specific_errors() {
     let (key, recipient) = identity();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-// Cases 52, 55.
+// Covers cases 52, 55 in docs/attacks.md.
 #[test]
 fn entry_or_record_with_millions_of_fields_is_rejected() {
     // Each empty value, name or version takes two bytes.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_agent::filling::{FillError, Filler, GrantedValue, Recipient, TemplateNode};
+use coffer_agent::templates::{GrantedValue, Recipient, RenderError, Renderer, TemplateNode};
 use coffer_agent::{Value, Values};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::secret::Class;
@@ -60,7 +60,7 @@ pub(in crate::api) async fn fill(
             .iter()
             .zip(&is_variable)
             .map(|(text, is_variable)| literal(filler, text, *is_variable));
-        Ok::<_, FillError>((
+        Ok::<_, RenderError>((
             texts.collect::<Result<Vec<_>, _>>()?,
             fill_values(filler, id, &task, &values)?,
         ))
@@ -89,7 +89,7 @@ fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bo
 }
 
 /// Renders a string, and escapes anything in the result that would start a template action.
-fn literal(filler: &Filler<'_>, text: &str, is_variable: bool) -> Result<String, FillError> {
+fn literal(filler: &Renderer<'_>, text: &str, is_variable: bool) -> Result<String, RenderError> {
     let name_end = text.find('=').filter(|_| is_variable).map_or(0, |at| at + 1);
     let (name, template) = text.split_at(name_end);
     Ok(format!("{name}{}", filler.text(template)?.replace("{{", r#"{{"{{"}}"#)))
@@ -123,11 +123,11 @@ fn open(
 }
 
 fn fill_values(
-    filler: &Filler<'_>,
+    filler: &Renderer<'_>,
     id: TaskId,
     task: &Assignment,
     values: &BTreeMap<ValueKey, Value>,
-) -> Result<RenderedValues, FillError> {
+) -> Result<RenderedValues, RenderError> {
     let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
     let parts = grants.filter_map(|(position, (grant, version))| {
         let key = ValueKey { class: grant.class, object: grant.object, version: (*version)? };

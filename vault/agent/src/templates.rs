@@ -27,7 +27,7 @@ pub struct TemplateNode {
 
 /// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
-pub enum FillError {
+pub enum RenderError {
     #[error(transparent)]
     Template(#[from] TemplateError),
     #[error("cannot render templates: the task's service ID or labels are missing or invalid")]
@@ -66,7 +66,7 @@ pub struct Recipient {
 }
 
 /// A renderer for one task's templates, which all share a single work limit.
-pub struct Filler<'a> {
+pub struct Renderer<'a> {
     of: &'a Recipient,
     work: WorkBudget,
     /// The task's environment variables by name, built on first use.
@@ -74,8 +74,8 @@ pub struct Filler<'a> {
 }
 
 impl Recipient {
-    pub(crate) fn filler(&self, work: WorkBudget) -> Filler<'_> {
-        Filler { of: self, work, env: OnceCell::new() }
+    pub(crate) fn filler(&self, work: WorkBudget) -> Renderer<'_> {
+        Renderer { of: self, work, env: OnceCell::new() }
     }
 
     /// Runs `fill` with a small work limit. If the templates exceed it, runs `fill` again on a
@@ -85,7 +85,7 @@ impl Recipient {
     /// and the memory of one template, and they delay only each other.
     pub async fn fill<T: Send + 'static>(
         self,
-        fill: impl Fn(&Filler<'_>) -> T + Send + 'static,
+        fill: impl Fn(&Renderer<'_>) -> T + Send + 'static,
     ) -> T {
         static EXPENSIVE: Semaphore = Semaphore::const_new(1);
         {
@@ -104,17 +104,17 @@ impl Recipient {
     }
 }
 
-impl Filler<'_> {
+impl Renderer<'_> {
     pub fn spec(&self) -> &TaskSpec {
         &self.of.spec
     }
 
-    fn subject(&self) -> Result<Subject<'_>, FillError> {
+    fn subject(&self) -> Result<Subject<'_>, RenderError> {
         let Recipient { task, facts, here, platform, .. } = self.of;
         let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
         Ok(Subject {
             task: *task,
-            facts: facts.as_deref().ok_or(FillError::Unknown)?,
+            facts: facts.as_deref().ok_or(RenderError::Unknown)?,
             node_id: &here.node_id,
             hostname: &here.hostname,
             os,
@@ -123,7 +123,7 @@ impl Filler<'_> {
     }
 
     /// Renders non-secret text.
-    pub fn text(&self, text: &str) -> Result<String, FillError> {
+    pub fn text(&self, text: &str) -> Result<String, RenderError> {
         // Most strings are not templates.
         if !text.contains("{{") {
             return Ok(text.to_owned());
@@ -132,7 +132,7 @@ impl Filler<'_> {
     }
 
     /// Renders the environment. Only the values may contain templates.
-    pub fn env(&self) -> Result<Vec<String>, FillError> {
+    pub fn env(&self) -> Result<Vec<String>, RenderError> {
         let entry = |entry: &String| {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
             Ok(format!("{name}={}", self.text(value)?))
@@ -147,7 +147,7 @@ impl Filler<'_> {
         class: Class,
         value: &Value,
         all: &[GrantedValue<'_>],
-    ) -> Result<RenderedValue, FillError> {
+    ) -> Result<RenderedValue, RenderError> {
         if !value.is_template {
             return Ok(RenderedValue { value: value.clone(), inputs_hash: 0 });
         }
@@ -174,7 +174,7 @@ impl Filler<'_> {
         let filled = template.render(&self.subject()?, Some(&mut answer), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         if filled.len() >= end {
-            return Err(FillError::Long { class, end });
+            return Err(RenderError::Long { class, end });
         }
         let content = Guarded::filled(filled.len(), |room| room.copy_from_slice(&filled))?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
@@ -256,11 +256,11 @@ mod tests {
         assert_eq!(error, "line 1 of a template: the task has no config with this target");
         let long = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
         let long = filler.value(Class::Secret, &value(long, 5, true), &all(1));
-        assert!(matches!(long, Err(FillError::Long { end: SECRET_BYTES_END, .. })));
+        assert!(matches!(long, Err(RenderError::Long { end: SECRET_BYTES_END, .. })));
         assert_eq!(filler.env().unwrap()[2], "HOST=one-1");
         let unknown = Recipient { facts: None, ..recipient.clone() };
         let unknown = unknown.filler(WorkBudget::default());
-        assert!(matches!(unknown.env(), Err(FillError::Unknown)));
+        assert!(matches!(unknown.env(), Err(RenderError::Unknown)));
         assert_eq!(unknown.text("as it is").unwrap(), "as it is");
     }
 }
