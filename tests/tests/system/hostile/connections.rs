@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::{form, nodes};
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::http2::{PREFACE, flood_with_data, frame};
 use coffer_tests::node::is_root;
@@ -209,6 +210,18 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     assert!(taken < 128 << 10, "{taken} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
+}
+
+#[test]
+fn ping_reports_the_role_without_a_quorum() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let mut daemons = form(&nodes);
+    daemons.pop().unwrap().kill();
+    let mut connection = UnixStream::connect(nodes[0].socket()).unwrap();
+    connection.write_all(b"GET /_ping HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    assert!(response.contains("active/manager"), "{response}");
 }
 
 /// Connects without waiting for room in the socket's backlog.

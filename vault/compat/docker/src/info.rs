@@ -27,7 +27,7 @@ fn node_state(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
 /// Handles `/_ping`, which every `docker` command calls first. The HTTP server omits the body for
 /// HEAD requests.
 pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
-    let swarm = match node_state(swarm::status(backend).await.as_ref()) {
+    let swarm = match node_state(swarm::local_status(backend).await.as_ref()) {
         ("active", true) => "active/manager",
         ("active", false) => "active/worker",
         (state, _) => state,
