@@ -104,7 +104,7 @@ impl Team<'_> {
             "audit tail",
         ];
         all_refused(&lines, |line| self.lead.coffer(line));
-        refused(self.lead.coffer("access invite eve"), "require root or an admin over '*'");
+        refused(self.lead.coffer("access invite eve"), "Only root or an admin over '*'");
         let listed = self.lead.coffer("access ls").assert_ok();
         assert!(
             listed.contains("developer over shop-*") && !listed.contains("auditor"),
