@@ -1,6 +1,6 @@
 //! Tests connections that stay silent, speak another protocol, or never finish a request.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
         match connection.read(&mut part) {
             Ok(0) => return heard,
             Ok(count) => heard.extend_from_slice(&part[..count]),
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 panic!("the daemon did not close the connection")
             }
             Err(_) => return heard,
@@ -193,6 +193,8 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         let asked = Instant::now();
         node.coffer(&["secret", "ls"]).assert_ok();
         println!("root was answered after {:?}", asked.elapsed());
+        silent.iter().for_each(wait_until_idle);
+        println!("all connections were idle after {:?}", asked.elapsed());
         operator.coffer(&["secret", "ls"]).assert_ok();
         drop(silent);
     }
@@ -210,6 +212,15 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     assert!(taken < 128 << 10, "{taken} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
+}
+
+/// Waits until the daemon has answered or evicted a connection. A user's calls share one queue, so
+/// until then a new call would wait for the backlog, which takes a time that depends on the machine.
+fn wait_until_idle(mut connection: &UnixStream) {
+    connection.set_nonblocking(true).unwrap();
+    wait_until("the connection is answered or closed", || {
+        !connection.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    });
 }
 
 #[test]
