@@ -28,7 +28,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use coffer_docker::{Backend, Calls, Engine, Protect};
+use coffer_docker::{Backend, Calls, Engine, NodeState, Protect};
 use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
@@ -40,7 +40,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tower::{Layer, ServiceExt};
 
-use crate::node::Daemon;
+use crate::node::{CallError, Daemon};
 
 pub use node_port::serve_nodes;
 
@@ -129,7 +129,9 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let engine = engine.clone().filter(|_| caller.owns_daemon());
         let (calls, completions) = (Calls::new(calls), daemon.completions.clone());
         let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
-        let backend = Backend { calls, engine, random: entropy::random, quota, lists, protect };
+        let (node, random) = (Arc::clone(&daemon), entropy::random);
+        let node_state = Arc::new(move || node_state(&node));
+        let backend = Backend { calls, node_state, engine, random, quota, lists, protect };
         let serving = async move {
             tokio::select! {
                 () = coffer_docker::serve(connection, backend) => {}
@@ -137,5 +139,14 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
             }
         };
         daemon.spawn_for(key, serving);
+    }
+}
+
+fn node_state(daemon: &Daemon) -> NodeState {
+    match daemon.manager() {
+        Ok(_) => NodeState::Manager,
+        Err(CallError::Worker) => NodeState::Worker,
+        Err(CallError::Locked) => NodeState::Locked,
+        Err(_) => NodeState::Inactive,
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn of<T>(request: &Request<T>) -> Freshness {
     request.extensions().get().copied().unwrap_or_default()
 }
 
-/// Returns whether a call allows stale reads. List, inspect and status calls do, plus the call that
+/// Returns whether a call allows stale reads. Only list and inspect calls do, plus the call that
 /// returns the unlock key. Operators need that key most when a majority of managers are locked.
 fn allows_stale(call: Call) -> bool {
     matches!(
@@ -50,7 +50,6 @@ fn allows_stale(call: Call) -> bool {
             | Call::ServicesList
             | Call::ServicesInspect
             | Call::ServicesTasks
-            | Call::SwarmStatus
             | Call::SwarmUnlockKey
     )
 }
@@ -69,7 +68,6 @@ mod tests {
     fn only_read_calls_accept_a_freshness_header() {
         assert_eq!(super::read(Call::SecretsList, &HeaderMap::new()).ok(), Some(Freshness::Newest));
         assert_eq!(read(Call::SecretsList, "stale"), Ok(Freshness::Own));
-        assert_eq!(read(Call::SwarmStatus, "stale"), Ok(Freshness::Own));
         assert_eq!(
             read(Call::SecretsList, "18446744073709551615"),
             Ok(Freshness::AtLeast(u64::MAX))

@@ -1,15 +1,15 @@
 //! Tests connections that stay silent, speak another protocol, or never finish a request.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use coffer_tests::cluster::{form, nodes};
+use coffer_tests::cluster::{add_worker, nodes};
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::http2::{PREFACE, flood_with_data, frame};
 use coffer_tests::node::is_root;
 use coffer_tests::stranger::raise_descriptor_limit;
-use coffer_tests::{Node, Operator, skipped, wait_for, wait_until};
+use coffer_tests::{Node, Operator, Wire, skipped, wait_for, wait_until};
 
 use super::{assert_still_serving, kib};
 
@@ -31,7 +31,7 @@ fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
         match connection.read(&mut part) {
             Ok(0) => return heard,
             Ok(count) => heard.extend_from_slice(&part[..count]),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 panic!("the daemon did not close the connection")
             }
             Err(_) => return heard,
@@ -193,8 +193,6 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         let asked = Instant::now();
         node.coffer(&["secret", "ls"]).assert_ok();
         println!("root was answered after {:?}", asked.elapsed());
-        silent.iter().for_each(wait_until_idle);
-        println!("all connections were idle after {:?}", asked.elapsed());
         operator.coffer(&["secret", "ls"]).assert_ok();
         drop(silent);
     }
@@ -214,25 +212,44 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     daemon.stop();
 }
 
-/// Waits until the daemon has answered or evicted a connection. A user's calls share one queue, so
-/// until then a new call would wait for the backlog, which takes a time that depends on the machine.
-fn wait_until_idle(mut connection: &UnixStream) {
-    connection.set_nonblocking(true).unwrap();
-    wait_until("the connection is answered or closed", || {
-        !connection.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+#[test]
+fn ping_reports_the_node_state_without_an_api_call() {
+    let Some([manager, worker]) = nodes() else { return };
+    let (daemon, _worker) = (manager.start(), worker.start());
+    assert_eq!(ping(&manager), "inactive");
+    manager.coffer(&["swarm", "init", "--autolock"]).succeeded();
+    add_worker(&worker, &manager);
+    assert_eq!(ping(&worker), "active/worker");
+
+    // The CLI may make status calls of its own, so look only for this process.
+    assert_eq!(ping(&manager), "active/manager");
+    Wire::of(&manager).call("/coffer.v1.Secrets/List", Vec::new()).unwrap();
+    let mut calls = Vec::new();
+    wait_until("the call after the ping is in the audit log", || {
+        calls = calls_by_this_process(&manager);
+        calls.iter().any(|call| call.contains("List"))
     });
+    assert_eq!(calls.len(), 1, "{calls:?}");
+
+    daemon.stop();
+    let _daemon = manager.start();
+    assert_eq!(ping(&manager), "locked");
 }
 
-#[test]
-fn ping_reports_the_role_without_a_quorum() {
-    let Some(nodes) = nodes::<2>() else { return };
-    let mut daemons = form(&nodes);
-    daemons.pop().unwrap().kill();
-    let mut connection = UnixStream::connect(nodes[0].socket()).unwrap();
+/// Returns the `Swarm` header of a ping's response.
+fn ping(node: &Node) -> String {
+    let mut connection = UnixStream::connect(node.socket()).unwrap();
     connection.write_all(b"GET /_ping HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut response = String::new();
     connection.read_to_string(&mut response).unwrap();
-    assert!(response.contains("active/manager"), "{response}");
+    let state = response.lines().find_map(|line| line.strip_prefix("swarm: "));
+    state.unwrap_or(&response).to_owned()
+}
+
+fn calls_by_this_process(node: &Node) -> Vec<String> {
+    let records = node.coffer(&["audit", "--format", "{{.PID}} {{.Call}}"]).assert_ok();
+    let own = format!("{} ", std::process::id());
+    records.lines().filter_map(|line| line.strip_prefix(&own)).map(str::to_owned).collect()
 }
 
 /// Connects without waiting for room in the socket's backlog.

@@ -7,15 +7,14 @@ use serde_json::{Value, json};
 
 use crate::response::{Body, HttpResult, full_body, ok};
 use crate::version::Versions;
-use crate::{Backend, nodes, swarm};
+use crate::{Backend, NodeState, nodes, swarm};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 
 const TWO_MANAGERS: &str = "WARNING: Running Swarm in a two-manager configuration: if either manager is lost, no further changes can be made. Add a third manager, or demote one.";
 
-/// Returns the node's state, as reported by `/info` and the `Swarm` header, and whether it is a
-/// manager.
+/// Returns the node's state, as reported by `/info`, and whether it is a manager.
 fn node_state(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
     match status {
         None => ("inactive", false),
@@ -27,10 +26,11 @@ fn node_state(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
 /// Handles `/_ping`, which every `docker` command calls first. The HTTP server omits the body for
 /// HEAD requests.
 pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
-    let swarm = match node_state(swarm::local_status(backend).await.as_ref()) {
-        ("active", true) => "active/manager",
-        ("active", false) => "active/worker",
-        (state, _) => state,
+    let swarm = match (backend.node_state)() {
+        NodeState::Inactive => "inactive",
+        NodeState::Locked => "locked",
+        NodeState::Worker => "active/worker",
+        NodeState::Manager => "active/manager",
     };
     let mut response = Response::new(full_body("OK"));
     // Refresh the cached API version, which every response reports in a header.

@@ -54,11 +54,23 @@ const HEADER_BYTES_MAX: usize = 64 << 10;
 /// A function that wraps a future so that it runs to completion, even if it is dropped.
 pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
 
+/// This node's part in a cluster, as `/_ping` reports it.
+#[derive(Clone, Copy)]
+pub enum NodeState {
+    Inactive,
+    Locked,
+    Worker,
+    Manager,
+}
+
 /// The services and quotas used to handle a connection's requests.
 #[derive(Clone)]
 pub struct Backend {
     /// The `coffer.v1` service, acting on behalf of this connection's peer.
     pub calls: Calls,
+    /// Returns this node's state. Clients and load balancers ping often, so this is not a
+    /// `coffer.v1` call, which would contact the leader and write an audit record.
+    pub node_state: Arc<dyn Fn() -> NodeState + Send + Sync>,
     /// The Docker Engine that handles images, containers and networks.
     pub engine: Option<Arc<Engine>>,
     /// A source of randomness for naming services that were created without a name.

@@ -5,8 +5,6 @@ use coffer_service_spec::request_json::JsonObject;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
-use tonic::Request;
-use tonic::metadata::MetadataValue;
 
 use crate::calls::{self, long_rpc, rpc};
 use crate::http_error::HttpError;
@@ -27,13 +25,6 @@ fn unavailable(message: &str) -> HttpError {
 /// Returns this node's status, or `None` if it is not in a cluster.
 pub(crate) async fn status(backend: &Backend) -> Option<v1::StatusResponse> {
     rpc(calls::swarm(&backend.calls).status(v1::StatusRequest {})).await.ok()
-}
-
-/// Like `status`, but uses only what this node already knows, so it never waits for other nodes.
-pub(crate) async fn local_status(backend: &Backend) -> Option<v1::StatusResponse> {
-    let mut request = Request::new(v1::StatusRequest {});
-    request.metadata_mut().insert("coffer-read", MetadataValue::from_static("stale"));
-    rpc(calls::swarm(&backend.calls).status(request)).await.ok()
 }
 
 async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {

@@ -30,8 +30,8 @@ pub(in crate::api) fn locked() -> v1::StatusResponse {
 }
 
 /// Returns a worker's status, including the manager that it is connected to.
-pub(in crate::api) async fn worker_status(worker: &Worker, is_local: bool) -> v1::StatusResponse {
-    let has_read = worker.seen().through.is_some() && (is_local || worker.can_read().await);
+pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse {
+    let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
         hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
@@ -56,12 +56,11 @@ pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
     v1::Warning { text: one.text, hint: one.hint, urgent: one.is_urgent }
 }
 
-/// Returns the cluster status as seen from a serving manager. If `is_local` is set, no other node
-/// is contacted and the tasks are not checked.
-pub(in crate::api) async fn manager_status(reader: &Reader, is_local: bool) -> v1::StatusResponse {
+/// Returns the cluster status as seen from a serving manager.
+pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusResponse {
     let manager = &*reader.manager;
     let ClusterHealth { view, standing, managers, mut facts } =
-        if is_local { ClusterHealth::of(manager) } else { ClusterHealth::collect(manager).await };
+        ClusterHealth::collect(manager).await;
     let (state, rights) = (&view.state, reader.rights_in(&view.state));
     rights.hide_from(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();

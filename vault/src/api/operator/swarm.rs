@@ -180,17 +180,13 @@ impl Swarm for Daemon {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        let is_local = read_consistency::of(&request) == Freshness::Own;
         match self.manager() {
-            Ok(_) => {
-                let reader = Reader::of(self, &request)?;
-                Ok(Response::new(status::manager_status(&reader, is_local).await))
-            }
+            Ok(_) => Ok(Response::new(status::manager_status(&Reader::of(self, &request)?).await)),
             Err(CallError::Locked) => Ok(Response::new(status::locked())),
             Err(CallError::Worker) => {
                 let changing = || Status::unavailable("this node is changing its role: try again");
                 let worker = self.worker().ok_or_else(changing)?;
-                Ok(Response::new(status::worker_status(&worker, is_local).await))
+                Ok(Response::new(status::worker_status(&worker).await))
             }
             Err(error) => Err(error.into()),
         }
