@@ -50,6 +50,30 @@ fn main() {
         .codec_path("crate::codec::MessageCodec")
         .compile_fds(set)
         .expect("code generation should succeed for a valid descriptor");
+    for (package, _) in MODULES {
+        let path = Path::new(&out).join(format!("{package}.rs"));
+        let code = std::fs::read_to_string(&path).expect("each package has a generated file");
+        std::fs::write(path, without_async_trait(&code)).expect("OUT_DIR should be writable");
+    }
+}
+
+/// Rewrites the server traits to return `impl Future`, so that handlers are plain `async fn`s.
+///
+/// `#[async_trait]` adds lifetime bounds to each handler, which keep the compiler from caching its
+/// proof that the daemon is `Send`. Repeating that proof took two thirds of the time to check the
+/// daemon's crate.
+fn without_async_trait(code: &str) -> String {
+    let code = code.replace("    #[async_trait]\n", "");
+    // Only trait methods start this way. The clients' methods are `pub`.
+    let mut methods = code.split("\n        async fn ");
+    let mut rewritten = methods.next().unwrap_or_default().to_owned();
+    for method in methods {
+        let (head, rest) = method.split_once(" -> ").expect("a handler returns a result");
+        let (output, rest) = rest.split_once(';').expect("a trait method has no body");
+        write!(rewritten, "\n        fn {head} -> impl Future<Output = {output}> + Send;{rest}")
+            .expect("writing to a String cannot fail");
+    }
+    rewritten
 }
 
 // Enum values from descriptor.proto.

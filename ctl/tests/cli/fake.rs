@@ -165,7 +165,6 @@ fn answer<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
-#[tonic::async_trait]
 impl Swarm for FakeService {
     async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         let was = std::mem::replace(&mut self.state().initialized, true);
@@ -334,7 +333,6 @@ impl FakeService {
     }
 }
 
-#[tonic::async_trait]
 impl Nodes for FakeService {
     async fn list(&self, _: Request<v1::ListNodesRequest>) -> RpcResult<v1::ListNodesResponse> {
         let node_list_hangs = self.state().node_list_hangs;

@@ -920,111 +920,110 @@ pub mod access_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
-    #[async_trait]
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
         /// Returns a challenge that the client signs with an SSH key to authorize this connection's TLS
         /// key. The challenge is valid for two minutes, and only on this manager.
-        async fn challenge(
+        fn challenge(
             &self,
             request: tonic::Request<super::ChallengeRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ChallengeResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Creates a session for this connection's TLS key. The client must reconnect to use the session.
-        async fn login(
+        fn login(
             &self,
             request: tonic::Request<super::LoginRequest>,
-        ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>> + Send;
         /// Ends this connection's session.
-        async fn logout(
+        fn logout(
             &self,
             request: tonic::Request<super::LogoutRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        async fn who_am_i(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
+        fn who_am_i(
             &self,
             request: tonic::Request<super::WhoAmIRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>;
-        async fn can_i(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status>> + Send;
+        fn can_i(
             &self,
             request: tonic::Request<super::CanIRequest>,
-        ) -> std::result::Result<tonic::Response<super::CanIResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::CanIResponse>, tonic::Status>> + Send;
         /// Lists everyone who has a permission, with the binding that grants it.
-        async fn who(
+        fn who(
             &self,
             request: tonic::Request<super::WhoRequest>,
-        ) -> std::result::Result<tonic::Response<super::WhoResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::WhoResponse>, tonic::Status>> + Send;
         /// Lists the identities, groups and bindings that the caller may see.
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListAccessRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListAccessResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Adds a binding, or changes the expiry of an existing one.
-        async fn grant(
+        fn grant(
             &self,
             request: tonic::Request<super::GrantRequest>,
-        ) -> std::result::Result<tonic::Response<super::GrantResponse>, tonic::Status>;
-        async fn revoke(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::GrantResponse>, tonic::Status>> + Send;
+        fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Returns a single-use URL for registering an SSH key. Creates the identity if needed.
-        async fn invite(
+        fn invite(
             &self,
             request: tonic::Request<super::InviteRequest>,
-        ) -> std::result::Result<tonic::Response<super::InviteResponse>, tonic::Status>;
-        async fn update_identity(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::InviteResponse>, tonic::Status>> + Send;
+        fn update_identity(
             &self,
             request: tonic::Request<super::UpdateIdentityRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Changes a group's members. Creates the group if needed.
-        async fn update_group(
+        fn update_group(
             &self,
             request: tonic::Request<super::UpdateGroupRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Removes an identity or a group, with its bindings and sessions.
-        async fn remove(
+        fn remove(
             &self,
             request: tonic::Request<super::RemoveSubjectRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Returns the login URL without an invitation code, for users whose SSH key is already
         /// registered.
-        async fn login_line(
+        fn login_line(
             &self,
             request: tonic::Request<super::LoginLineRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::LoginLineResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Adds a JWT login or an access token to an identity. Creates the identity if needed.
-        async fn add_login(
+        fn add_login(
             &self,
             request: tonic::Request<super::AddLoginRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::AddLoginResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Adds a JWT issuer, or replaces the one with the same name. If the request has no signing keys,
         /// the manager first fetches them from the issuer.
-        async fn set_issuer(
+        fn set_issuer(
             &self,
             request: tonic::Request<super::SetIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Lists all issuers. There are at most 64.
-        async fn list_issuers(
+        fn list_issuers(
             &self,
             request: tonic::Request<super::ListIssuersRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListIssuersResponse>,
             tonic::Status,
-        >;
-        async fn remove_issuer(
+        >> + Send;
+        fn remove_issuer(
             &self,
             request: tonic::Request<super::RemoveIssuerRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
     }
     #[derive(Debug)]
     pub struct AccessServer<T> {
@@ -2363,7 +2362,6 @@ pub mod audit_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
-    #[async_trait]
     pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Query method.
         type QueryStream: tonic::codegen::tokio_stream::Stream<
@@ -2373,28 +2371,28 @@ pub mod audit_server {
             + 'static;
         /// Streams records from one node or all nodes, oldest first. Each worker serves its own log of
         /// file opens.
-        async fn query(
+        fn query(
             &self,
             request: tonic::Request<super::AuditQuery>,
-        ) -> std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>> + Send;
         /// Makes each manager read all its records, and check them against the hash chain heads that it
         /// published.
-        async fn verify(
+        fn verify(
             &self,
             request: tonic::Request<super::VerifyAuditRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::VerifyAuditResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Makes the managers publish the current heads of their hash chains, and returns those heads as
         /// signed checkpoints.
-        async fn checkpoint(
+        fn checkpoint(
             &self,
             request: tonic::Request<super::CheckpointRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CheckpointResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     #[derive(Debug)]
     pub struct AuditServer<T> {
@@ -2763,7 +2761,6 @@ pub mod audit_relay_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AuditRelayServer.
-    #[async_trait]
     pub trait AuditRelay: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Serve method.
         type ServeStream: tonic::codegen::tokio_stream::Stream<
@@ -2771,10 +2768,10 @@ pub mod audit_relay_server {
             >
             + std::marker::Send
             + 'static;
-        async fn serve(
+        fn serve(
             &self,
             request: tonic::Request<tonic::Streaming<super::AuditPage>>,
-        ) -> std::result::Result<tonic::Response<Self::ServeStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::ServeStream>, tonic::Status>> + Send;
     }
     /// Workers do not listen on a port, so they connect to the leader and answer its requests one at a
     /// time.
@@ -3319,39 +3316,38 @@ pub mod requests_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RequestsServer.
-    #[async_trait]
     pub trait Requests: std::marker::Send + std::marker::Sync + 'static {
-        async fn create(
+        fn create(
             &self,
             request: tonic::Request<super::CreateAccessRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CreateAccessResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Lists access requests from the last hour. The caller sees its own requests, and requests for
         /// names whose bindings it may view.
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListAccessRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListRequestsResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Creates the requested binding. The approver needs permission to grant it, and must not be the
         /// requester.
-        async fn approve(
+        fn approve(
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>;
-        async fn deny(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>> + Send;
+        fn deny(
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>> + Send;
         /// Lets the requester withdraw a request.
-        async fn withdraw(
+        fn withdraw(
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>> + Send;
     }
     /// Lets one identity request a binding and another approve it. A request is immutable and expires
     /// after an hour.
@@ -3869,31 +3865,30 @@ pub mod policy_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PolicyServer.
-    #[async_trait]
     pub trait Policy: std::marker::Send + std::marker::Sync + 'static {
-        async fn export(
+        fn export(
             &self,
             request: tonic::Request<super::ExportPolicyRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ExportPolicyResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Computes the changes that a file would make, without applying them.
-        async fn plan(
+        fn plan(
             &self,
             request: tonic::Request<super::PlanPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::PolicyPlan>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::PolicyPlan>, tonic::Status>> + Send;
         /// Applies all changes in the plan atomically, as one log entry.
-        async fn apply(
+        fn apply(
             &self,
             request: tonic::Request<super::ApplyPolicyRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
         /// Returns the secrets that an identity or group may read or use, even if it is suspended. These
         /// are the secrets to rotate when offboarding it.
-        async fn reach(
+        fn reach(
             &self,
             request: tonic::Request<super::ReachRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReachResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ReachResponse>, tonic::Status>> + Send;
     }
     /// Manages policy files. `docs/how-to/access.md` describes their syntax.
     #[derive(Debug)]
@@ -6561,111 +6556,110 @@ pub mod swarm_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SwarmServer.
-    #[async_trait]
     pub trait Swarm: std::marker::Send + std::marker::Sync + 'static {
         /// Makes this node the first manager of a new cluster.
-        async fn init(
+        fn init(
             &self,
             request: tonic::Request<super::InitRequest>,
-        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>> + Send;
         /// Returns information about the cluster and this node.
-        async fn inspect(
+        fn inspect(
             &self,
             request: tonic::Request<super::InspectSwarmRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectSwarmResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Joins this node to a cluster. Returns once it has joined, or after 20 s, in which case the join
         /// continues in the background.
-        async fn join(
+        fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>> + Send;
         /// Leaves the cluster and discards this node's cluster state.
-        async fn leave(
+        fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
-        ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>> + Send;
         /// Rotates one of the default join tokens.
-        async fn rotate_token(
+        fn rotate_token(
             &self,
             request: tonic::Request<super::RotateTokenRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::JoinTokensResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the cluster's status as this node sees it. Works even without a quorum.
-        async fn status(
+        fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>> + Send;
         /// Changes cluster-wide settings.
-        async fn update(
+        fn update(
             &self,
             request: tonic::Request<super::UpdateSwarmRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::UpdateSwarmResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the active and the pending unlock key. If `rotate` is set, first generates a new
         /// pending key.
-        async fn unlock_key(
+        fn unlock_key(
             &self,
             request: tonic::Request<super::UnlockKeyRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::UnlockKeyResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Activates a pending unlock key. Call it only after the key has been shown or stored.
-        async fn activate_unlock_key(
+        fn activate_unlock_key(
             &self,
             request: tonic::Request<super::ActivateUnlockKeyRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ActivateUnlockKeyResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Unlocks this manager's disk. Returns as soon as it is unlocked, without waiting for other
         /// managers.
-        async fn unlock(
+        fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>> + Send;
         /// Waits until the managers' disks are locked with the active unlock key or, if autolock is off,
         /// until they are no longer locked.
-        async fn await_lock(
+        fn await_lock(
             &self,
             request: tonic::Request<super::AwaitLockRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::AwaitLockResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the two default join tokens.
-        async fn join_tokens(
+        fn join_tokens(
             &self,
             request: tonic::Request<super::JoinTokensRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::JoinTokensResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
         /// work continues, even across restarts. If a rotation is already in progress, the call just
         /// returns its status.
-        async fn rotate_keys(
+        fn rotate_keys(
             &self,
             request: tonic::Request<super::RotateKeysRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RotateKeysResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the progress of the data key rotation.
-        async fn key_status(
+        fn key_status(
             &self,
             request: tonic::Request<super::KeyStatusRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::KeyStatusResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the WatchKeys method.
         type WatchKeysStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::KeyStatusResponse, tonic::Status>,
@@ -6674,10 +6668,10 @@ pub mod swarm_server {
             + 'static;
         /// Sends the data key status immediately, and again after each change. The responses do not
         /// include a log index.
-        async fn watch_keys(
+        fn watch_keys(
             &self,
             request: tonic::Request<super::KeyStatusRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchKeysStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::WatchKeysStream>, tonic::Status>> + Send;
     }
     #[derive(Debug)]
     pub struct SwarmServer<T> {
@@ -7603,28 +7597,27 @@ pub mod tokens_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TokensServer.
-    #[async_trait]
     pub trait Tokens: std::marker::Send + std::marker::Sync + 'static {
-        async fn create(
+        fn create(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CreateTokenResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Lists tokens, including those that became invalid within the last week.
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Revokes a token. Nodes that already joined with it are not affected.
-        async fn revoke(
+        fn revoke(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
     }
     /// Join tokens other than the two defaults. Each is displayed once and stored only as a digest.
     #[derive(Debug)]
@@ -8043,30 +8036,29 @@ pub mod certificates_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CertificatesServer.
-    #[async_trait]
     pub trait Certificates: std::marker::Send + std::marker::Sync + 'static {
         /// Returns one page of the issuance log, newest last.
-        async fn log(
+        fn log(
             &self,
             request: tonic::Request<super::CertificateLogRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CertificateLogResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Verifies the hash chain over all certificate records that this manager has, including older
         /// ones in its audit log.
-        async fn verify_log(
+        fn verify_log(
             &self,
             request: tonic::Request<super::VerifyCertificateLogRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::VerifyCertificateLogResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns a freshly signed certificate revocation list.
-        async fn crl(
+        fn crl(
             &self,
             request: tonic::Request<super::CrlRequest>,
-        ) -> std::result::Result<tonic::Response<super::CrlResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::CrlResponse>, tonic::Status>> + Send;
     }
     /// The certificates that the root CA has issued and revoked.
     #[derive(Debug)]
@@ -8550,49 +8542,48 @@ pub mod nodes_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodesServer.
-    #[async_trait]
     pub trait Nodes: std::marker::Send + std::marker::Sync + 'static {
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListNodesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
-        >;
-        async fn inspect(
+        >> + Send;
+        fn inspect(
             &self,
             request: tonic::Request<super::InspectNodeRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectNodeResponse>,
             tonic::Status,
-        >;
-        async fn update(
+        >> + Send;
+        fn update(
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Records an operator's confirmation of a node's self-reported details.
-        async fn confirm(
+        fn confirm(
             &self,
             request: tonic::Request<super::ConfirmNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Removes a node. A manager is demoted first, and a node that is not down requires `force`.
-        async fn remove(
+        fn remove(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Lets a node rejoin after its certificate has long expired or its files were lost.
-        async fn reenroll(
+        fn reenroll(
             &self,
             request: tonic::Request<super::ReenrollNodeRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ReenrollNodeResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Asks a node to rotate its key and certificate. `Node.renewal_pending` shows the progress.
-        async fn renew(
+        fn renew(
             &self,
             request: tonic::Request<super::RenewNodeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
     }
     #[derive(Debug)]
     pub struct NodesServer<T> {
@@ -9320,71 +9311,70 @@ pub mod secrets_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SecretsServer.
-    #[async_trait]
     pub trait Secrets: std::marker::Send + std::marker::Sync + 'static {
         /// Reads values, logging each read before it is returned. Returns as many of the requested values
         /// as fit in one response, in order.
-        async fn read(
+        fn read(
             &self,
             request: tonic::Request<super::ReadValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ReadValuesResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Creates one or more secrets atomically.
-        async fn create(
+        fn create(
             &self,
             request: tonic::Request<super::CreateValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CreateValuesResponse>,
             tonic::Status,
-        >;
-        async fn list(
+        >> + Send;
+        fn list(
             &self,
             request: tonic::Request<super::ListValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListValuesResponse>,
             tonic::Status,
-        >;
-        async fn inspect(
+        >> + Send;
+        fn inspect(
             &self,
             request: tonic::Request<super::InspectValueRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectValueResponse>,
             tonic::Status,
-        >;
-        async fn remove(
+        >> + Send;
+        fn remove(
             &self,
             request: tonic::Request<super::RemoveValueRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
         /// or none.
-        async fn rotate(
+        fn rotate(
             &self,
             request: tonic::Request<super::RotateValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RotateValuesResponse>,
             tonic::Status,
-        >;
-        async fn activate(
+        >> + Send;
+        fn activate(
             &self,
             request: tonic::Request<super::ActivateValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn rollback(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn rollback(
             &self,
             request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RollbackValuesResponse>,
             tonic::Status,
-        >;
-        async fn destroy(
+        >> + Send;
+        fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn update(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn update(
             &self,
             request: tonic::Request<super::UpdateValueRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
     }
     /// Manages secrets. Only `Read` returns their values.
     #[derive(Debug)]
@@ -10234,59 +10224,58 @@ pub mod configs_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ConfigsServer.
-    #[async_trait]
     pub trait Configs: std::marker::Send + std::marker::Sync + 'static {
-        async fn create(
+        fn create(
             &self,
             request: tonic::Request<super::CreateValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CreateValuesResponse>,
             tonic::Status,
-        >;
-        async fn list(
+        >> + Send;
+        fn list(
             &self,
             request: tonic::Request<super::ListValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListValuesResponse>,
             tonic::Status,
-        >;
-        async fn inspect(
+        >> + Send;
+        fn inspect(
             &self,
             request: tonic::Request<super::InspectValueRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectValueResponse>,
             tonic::Status,
-        >;
-        async fn remove(
+        >> + Send;
+        fn remove(
             &self,
             request: tonic::Request<super::RemoveValueRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn rotate(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn rotate(
             &self,
             request: tonic::Request<super::RotateValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RotateValuesResponse>,
             tonic::Status,
-        >;
-        async fn activate(
+        >> + Send;
+        fn activate(
             &self,
             request: tonic::Request<super::ActivateValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn rollback(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn rollback(
             &self,
             request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RollbackValuesResponse>,
             tonic::Status,
-        >;
-        async fn destroy(
+        >> + Send;
+        fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn update(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn update(
             &self,
             request: tonic::Request<super::UpdateValueRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
     }
     /// Manages configs. They work like secrets, except that `Inspect` and `List` return the value.
     #[derive(Debug)]
@@ -10927,7 +10916,6 @@ pub mod events_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with EventsServer.
-    #[async_trait]
     pub trait Events: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
@@ -10937,10 +10925,10 @@ pub mod events_server {
             + 'static;
         /// Streams all events after an index, followed by new ones. Fails with OUT_OF_RANGE if that index
         /// is no longer retained. In that case, list the objects again and resume from the list's index.
-        async fn watch(
+        fn watch(
             &self,
             request: tonic::Request<super::WatchEventsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>> + Send;
     }
     /// A live stream of changes to objects.
     #[derive(Debug)]
@@ -11314,7 +11302,6 @@ pub mod backup_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BackupServer.
-    #[async_trait]
     pub trait Backup: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Save method.
         type SaveStream: tonic::codegen::tokio_stream::Stream<
@@ -11323,45 +11310,45 @@ pub mod backup_server {
             + std::marker::Send
             + 'static;
         /// Streams a snapshot of the cluster and its data keys, encrypted by the daemon. Requires root.
-        async fn save(
+        fn save(
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
-        ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>> + Send;
         /// Returns a backup's header. Only the start of the file is needed.
-        async fn inspect(
+        fn inspect(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectBackupResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Reads a whole backup and decrypts every value, without changing anything. Also works on a node
         /// that is not in a cluster.
-        async fn verify(
+        fn verify(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectBackupResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Restores the cluster with this node as its only manager. The node must not already be in a
         /// cluster. Requires root.
-        async fn restore(
+        fn restore(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RestoreBackupResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Configures or disables scheduled backups. Requires root, because a caller who sets the
         /// recipients can read every secret.
-        async fn schedule(
+        fn schedule(
             &self,
             request: tonic::Request<super::ScheduleBackupsRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ScheduleBackupsResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     /// Backups, each of which holds the whole cluster in one encrypted file.
     #[derive(Debug)]
@@ -12027,36 +12014,35 @@ pub mod services_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ServicesServer.
-    #[async_trait]
     pub trait Services: std::marker::Send + std::marker::Sync + 'static {
-        async fn create_service(
+        fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CreateServiceResponse>,
             tonic::Status,
-        >;
-        async fn list_services(
+        >> + Send;
+        fn list_services(
             &self,
             request: tonic::Request<super::ListServicesRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListServicesResponse>,
             tonic::Status,
-        >;
-        async fn inspect_service(
+        >> + Send;
+        fn inspect_service(
             &self,
             request: tonic::Request<super::InspectServiceRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::InspectServiceResponse>,
             tonic::Status,
-        >;
-        async fn tasks(
+        >> + Send;
+        fn tasks(
             &self,
             request: tonic::Request<super::ListTasksRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListTasksResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ServiceAndTasks, tonic::Status>,
@@ -12064,36 +12050,36 @@ pub mod services_server {
             + std::marker::Send
             + 'static;
         /// Sends a service and its tasks immediately, and again after each change.
-        async fn watch(
+        fn watch(
             &self,
             request: tonic::Request<super::InspectServiceRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>> + Send;
         /// Replaces a service's spec, unless it has changed since the version in `expected`. Tasks are
         /// replaced according to the new spec's update rules.
-        async fn update_service(
+        fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Restores the previous spec.
-        async fn rollback(
+        fn rollback(
             &self,
             request: tonic::Request<super::RollbackServiceRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        async fn remove(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn remove(
             &self,
             request: tonic::Request<super::RemoveServiceRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RemoveServiceResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Kills a service's tasks that are already stopping. Also works after the service was removed.
-        async fn kill(
+        fn kill(
             &self,
             request: tonic::Request<super::KillTasksRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::KillTasksResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the Logs method.
         type LogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogsChunk, tonic::Status>,
@@ -12102,10 +12088,10 @@ pub mod services_server {
             + 'static;
         /// Streams the output of the service's tasks, oldest first. Unless `follow` is set, it stops after
         /// the retained output.
-        async fn logs(
+        fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>> + Send;
     }
     #[derive(Debug)]
     pub struct ServicesServer<T> {
@@ -12878,24 +12864,23 @@ pub mod roots_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RootsServer.
-    #[async_trait]
     pub trait Roots: std::marker::Send + std::marker::Sync + 'static {
         /// Starts a rotation. Returns immediately while the work continues, even across restarts.
-        async fn rotate(
+        fn rotate(
             &self,
             request: tonic::Request<super::RotateRootRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RotateRootResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the current root CA and the progress of any rotation.
-        async fn status(
+        fn status(
             &self,
             request: tonic::Request<super::RootStatusRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RootStatusResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RootStatusResponse, tonic::Status>,
@@ -12904,24 +12889,24 @@ pub mod roots_server {
             + 'static;
         /// Sends the root CA status immediately, and again after each change. The responses do not include
         /// a log index.
-        async fn watch(
+        fn watch(
             &self,
             request: tonic::Request<super::RootStatusRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>> + Send;
         /// Aborts the rotation in progress. Returns immediately.
-        async fn abort(
+        fn abort(
             &self,
             request: tonic::Request<super::AbortRootRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::AbortRootResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Sets whether certificates under the current root are signed by the managers or by an external
         /// CA.
-        async fn sign_by(
+        fn sign_by(
             &self,
             request: tonic::Request<super::SignByRequest>,
-        ) -> std::result::Result<tonic::Response<super::SignByResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::SignByResponse>, tonic::Status>> + Send;
     }
     /// Manages the cluster's root CA and its rotation.
     #[derive(Debug)]
@@ -13857,23 +13842,22 @@ pub mod raft_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServer.
-    #[async_trait]
     pub trait Raft: std::marker::Send + std::marker::Sync + 'static {
-        async fn vote(
+        fn vote(
             &self,
             request: tonic::Request<super::RaftVoteRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RaftVoteResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Sends a single append request, as used for heartbeats.
-        async fn heartbeat(
+        fn heartbeat(
             &self,
             request: tonic::Request<super::RaftAppendRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RaftAppendResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the Append method.
         type AppendStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::RaftAppendResponse, tonic::Status>,
@@ -13881,41 +13865,41 @@ pub mod raft_server {
             + std::marker::Send
             + 'static;
         /// Streams append requests in order. Each gets a response, up to the first rejection.
-        async fn append(
+        fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftAppendRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>> + Send;
         /// Transfers a snapshot as a header followed by chunks of its file.
-        async fn snapshot(
+        fn snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftSnapshotPiece>>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RaftSnapshotResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Transfers leadership to another manager.
-        async fn hand_over(
+        fn hand_over(
             &self,
             request: tonic::Request<super::RaftHandOverRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RaftHandOverResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns the log index that the caller must apply before its state reflects every write
         /// acknowledged before this call.
-        async fn read_index(
+        fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Forwards a command to the leader. Its values are already encrypted, and the leader only adds
         /// the timestamp.
-        async fn propose(
+        fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>> + Send;
     }
     /// Raft messages, and requests forwarded to the leader.
     #[derive(Debug)]
@@ -14665,48 +14649,47 @@ pub mod managers_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ManagersServer.
-    #[async_trait]
     pub trait Managers: std::marker::Send + std::marker::Sync + 'static {
         /// Registers the peer key of a node whose record has the manager role, and returns the keys that
         /// it needs. The leader then dials the node and adds it to Raft.
-        async fn admit(
+        fn admit(
             &self,
             request: tonic::Request<super::AdmitRequest>,
-        ) -> std::result::Result<tonic::Response<super::AdmitResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AdmitResponse>, tonic::Status>> + Send;
         /// Returns the cluster's data keys.
-        async fn keyring(
+        fn keyring(
             &self,
             request: tonic::Request<super::KeyringRequest>,
-        ) -> std::result::Result<tonic::Response<super::KeyringResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::KeyringResponse>, tonic::Status>> + Send;
         /// Obtains a certificate on behalf of the calling manager. Used when the external CA rejects that
         /// manager's own requests.
-        async fn renew(
+        fn renew(
             &self,
             request: tonic::Request<super::RenewManagerRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RenewManagerResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Checks that this manager is running, and returns its current time.
-        async fn hello(
+        fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
-        ) -> std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status>> + Send;
         /// Lists the managers, for nodes that have been offline. Each side authenticates with a key that
         /// the other already knows.
-        async fn list(
+        fn list(
             &self,
             request: tonic::Request<super::ListManagersRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::ListManagersResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Returns this manager's local status. Every manager queries all the others, so that they all
         /// report the same cluster status.
-        async fn report(
+        fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>> + Send;
         /// Server streaming response type for the Logs method.
         type LogsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::LogsChunk, tonic::Status>,
@@ -14714,32 +14697,32 @@ pub mod managers_server {
             + std::marker::Send
             + 'static;
         /// Streams a service's task output from this manager's node and from the workers connected to it.
-        async fn logs(
+        fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
-        ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>> + Send;
         /// Reads audit records from this manager or from a worker connected to it.
-        async fn read_audit(
+        fn read_audit(
             &self,
             request: tonic::Request<super::AuditPageRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuditPage>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AuditPage>, tonic::Status>> + Send;
         /// Reads all audit records, and returns the digests of those with the given numbers, so that the
         /// caller can compare them with previously published chain heads.
-        async fn check_audit(
+        fn check_audit(
             &self,
             request: tonic::Request<super::CheckAuditRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::CheckAuditResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Publishes the current heads of this manager's audit hash chains to the cluster state.
-        async fn publish_audit(
+        fn publish_audit(
             &self,
             request: tonic::Request<super::PublishAuditRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::PublishAuditResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     /// Calls between managers that are not part of Raft.
     #[derive(Debug)]
@@ -15414,13 +15397,12 @@ pub mod peers_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeersServer.
-    #[async_trait]
     pub trait Peers: std::marker::Send + std::marker::Sync + 'static {
         /// Announces the caller's address, and asks which managers were removed.
-        async fn probe(
+        fn probe(
             &self,
             request: tonic::Request<super::ProbeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>> + Send;
     }
     /// Answers every caller on the peer link, including managers that were removed.
     #[derive(Debug)]

@@ -363,15 +363,14 @@ pub mod ca_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CaServer.
-    #[async_trait]
     pub trait Ca: std::marker::Send + std::marker::Sync + 'static {
-        async fn get_root_ca_certificate(
+        fn get_root_ca_certificate(
             &self,
             request: tonic::Request<super::GetRootCaCertificateRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::GetRootCaCertificateResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     #[derive(Debug)]
     pub struct CaServer<T> {
@@ -679,22 +678,21 @@ pub mod node_ca_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodeCaServer.
-    #[async_trait]
     pub trait NodeCa: std::marker::Send + std::marker::Sync + 'static {
-        async fn issue_node_certificate(
+        fn issue_node_certificate(
             &self,
             request: tonic::Request<super::IssueNodeCertificateRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::IssueNodeCertificateResponse>,
             tonic::Status,
-        >;
-        async fn node_certificate_status(
+        >> + Send;
+        fn node_certificate_status(
             &self,
             request: tonic::Request<super::NodeCertificateStatusRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::NodeCertificateStatusResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     #[derive(Debug)]
     pub struct NodeCaServer<T> {
@@ -1760,7 +1758,6 @@ pub mod dispatcher_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DispatcherServer.
-    #[async_trait]
     pub trait Dispatcher: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Session method.
         type SessionStream: tonic::codegen::tokio_stream::Stream<
@@ -1768,37 +1765,37 @@ pub mod dispatcher_server {
             >
             + std::marker::Send
             + 'static;
-        async fn session(
+        fn session(
             &self,
             request: tonic::Request<super::SessionRequest>,
-        ) -> std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>;
-        async fn heartbeat(
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>> + Send;
+        fn heartbeat(
             &self,
             request: tonic::Request<super::HeartbeatRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::HeartbeatResponse>,
             tonic::Status,
-        >;
-        async fn update_task_status(
+        >> + Send;
+        fn update_task_status(
             &self,
             request: tonic::Request<super::UpdateTaskStatusRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::UpdateTaskStatusResponse>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Server streaming response type for the Assignments method.
         type AssignmentsStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::AssignmentsMessage, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        async fn assignments(
+        fn assignments(
             &self,
             request: tonic::Request<super::AssignmentsRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<Self::AssignmentsStream>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     #[derive(Debug)]
     pub struct DispatcherServer<T> {
@@ -2331,7 +2328,6 @@ pub mod log_broker_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LogBrokerServer.
-    #[async_trait]
     pub trait LogBroker: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the ListenSubscriptions method.
         type ListenSubscriptionsStream: tonic::codegen::tokio_stream::Stream<
@@ -2339,21 +2335,21 @@ pub mod log_broker_server {
             >
             + std::marker::Send
             + 'static;
-        async fn listen_subscriptions(
+        fn listen_subscriptions(
             &self,
             request: tonic::Request<super::ListenSubscriptionsRequest>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<Self::ListenSubscriptionsStream>,
             tonic::Status,
-        >;
+        >> + Send;
         /// Streams all the log lines for one subscription.
-        async fn publish_logs(
+        fn publish_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishLogsMessage>>,
-        ) -> std::result::Result<
+        ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::PublishLogsResponse>,
             tonic::Status,
-        >;
+        >> + Send;
     }
     #[derive(Debug)]
     pub struct LogBrokerServer<T> {

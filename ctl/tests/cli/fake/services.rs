@@ -10,7 +10,6 @@ use tonic::{Request, Status};
 
 use super::{CREATED_AT, FakeService, NODE, RpcResult, TASK, answer};
 
-#[tonic::async_trait]
 impl Services for FakeService {
     async fn create_service(
         &self,

@@ -18,7 +18,6 @@ fn sent<T: Send + 'static>(messages: Vec<T>, ends: bool) -> MessageStream<T> {
     if ends { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
 }
 
-#[tonic::async_trait]
 impl Events for FakeService {
     type WatchStream = MessageStream<v1::Event>;
 
@@ -42,7 +41,6 @@ impl Events for FakeService {
     }
 }
 
-#[tonic::async_trait]
 impl Audit for FakeService {
     type QueryStream = MessageStream<v1::AuditAnswer>;
 

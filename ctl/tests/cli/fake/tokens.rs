@@ -8,7 +8,6 @@ use super::{FakeService, RpcResult, answer};
 
 const HOUR: i64 = 3_600_000_000_000;
 
-#[tonic::async_trait]
 impl Tokens for FakeService {
     async fn create(
         &self,

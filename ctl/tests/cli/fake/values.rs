@@ -334,7 +334,6 @@ impl FakeService {
 /// that are passed in.
 macro_rules! impl_value_service {
     ($service:ident, $class:expr, $($call:ident: $request:ident => $response:ident by $by:ident;)*) => {
-        #[tonic::async_trait]
         impl $service for FakeService {
             $(async fn $call(&self, request: Request<v1::$request>) -> RpcResult<v1::$response> {
                 self.$by($class, request.into_inner())

@@ -201,7 +201,6 @@ impl RpcHandler {
 
 type AppendResponses = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendResponse, Status>> + Send>>;
 
-#[tonic::async_trait]
 impl RaftCalls for RpcHandler {
     type AppendStream = AppendResponses;
 

@@ -24,7 +24,6 @@ const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
 
 type PageRequests = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;
 
-#[tonic::async_trait]
 impl AuditRelay for Daemon {
     type ServeStream = ReceiverStream<Result<v1::AuditPageRequest, Status>>;
 

@@ -17,7 +17,6 @@ use tonic::{Request, Response, Status};
 use crate::api::errors;
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Ca for Daemon {
     /// Returns the exact bytes whose digest is in the join tokens.
     async fn get_root_ca_certificate(
@@ -38,7 +37,6 @@ impl Ca for Daemon {
     }
 }
 
-#[tonic::async_trait]
 impl NodeCa for Daemon {
     async fn issue_node_certificate(
         &self,

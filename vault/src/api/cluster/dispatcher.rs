@@ -126,7 +126,6 @@ fn next_beat() -> swarmkit::Period {
     swarmkit::Period { seconds: i64::try_from(millis / 1_000).unwrap_or(0), nanos }
 }
 
-#[tonic::async_trait]
 impl Dispatcher for Daemon {
     type SessionStream = ResponseStream<swarmkit::SessionMessage>;
     type AssignmentsStream = ResponseStream<swarmkit::AssignmentsMessage>;

@@ -57,7 +57,6 @@ fn line_from(said: swarmkit::LogMessage) -> Option<LogLine> {
     Some(LogLine { task, stream, at_nanos, bytes: bytes.into() })
 }
 
-#[tonic::async_trait]
 impl LogBroker for Daemon {
     type ListenSubscriptionsStream =
         Pin<Box<dyn Stream<Item = Result<swarmkit::SubscriptionMessage, Status>> + Send>>;
@@ -81,15 +80,14 @@ impl LogBroker for Daemon {
         let node = caller(&request)?;
         let mut said = request.into_inner();
         let unknown = || Status::not_found("no such log subscription");
+        let disconnected = || Status::cancelled("the log subscriber has disconnected");
         let first = said.message().await?.ok_or_else(unknown)?;
         let number = first.subscription_id.parse().map_err(|_| unknown())?;
         let answering = self.broker.publisher(node, number).ok_or_else(unknown)?;
         let mut next = Some(first);
         while let Some(message) = next {
             for line in message.messages.into_iter().filter_map(line_from) {
-                if !answering.line(line).await {
-                    return Err(Status::cancelled("the log subscriber has disconnected"));
-                }
+                answering.line(line).await.then_some(()).ok_or_else(disconnected)?;
             }
             next = said.message().await?;
         }

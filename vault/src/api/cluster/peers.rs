@@ -23,7 +23,6 @@ use super::{audit, ca, reports};
 use crate::api::operator::logs;
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Managers for Daemon {
     async fn admit(
         &self,

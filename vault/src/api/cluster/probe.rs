@@ -16,7 +16,6 @@ use tonic::{Request, Response, Status};
 
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Peers for Daemon {
     async fn probe(
         &self,

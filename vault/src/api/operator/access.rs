@@ -38,7 +38,6 @@ impl Daemon {
     }
 }
 
-#[tonic::async_trait]
 impl Access for Daemon {
     async fn challenge(
         &self,
@@ -118,10 +117,10 @@ impl Access for Daemon {
         let allowed = rights.require(&need).is_ok();
         let mut answer = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
-            let binding = rights.binding_for(&need);
-            answer.binding = binding.map(|one| {
-                if subject.is_empty() { binding_to(one) } else { visible_binding(&own, one) }
-            });
+            answer.binding = match rights.binding_for(&need) {
+                binding if subject.is_empty() => binding.map(binding_to),
+                binding => binding.map(|one| visible_binding(&own, one)),
+            };
             answer.services = own.services_changed_by(&view.state, &need);
         } else {
             answer.roles = Role::with(need.verb, need.kind).map(|role| role.to_string()).collect();

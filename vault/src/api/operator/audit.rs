@@ -29,7 +29,6 @@ use query::Query;
 /// The number of responses buffered for a slow reader.
 const WAITING_MAX: usize = 8;
 
-#[tonic::async_trait]
 impl AuditService for Daemon {
     type QueryStream = ResponseStream<v1::AuditAnswer>;
 

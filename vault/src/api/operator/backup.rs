@@ -41,7 +41,6 @@ fn permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Statu
     permits.try_acquire().map_err(busy)
 }
 
-#[tonic::async_trait]
 impl Backup for Daemon {
     type SaveStream = Pin<Box<dyn Stream<Item = Result<v1::SaveBackupResponse, Status>> + Send>>;
 

@@ -15,7 +15,6 @@ use super::audit_scan::scan;
 use crate::api::convert;
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Certificates for Daemon {
     async fn log(
         &self,

@@ -25,7 +25,6 @@ const WAITING_MAX: usize = 8;
 /// since the Unix epoch.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
-#[tonic::async_trait]
 impl EventsService for Daemon {
     type WatchStream = ResponseStream<v1::Event>;
 

@@ -20,7 +20,6 @@ pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Ar
     view.state.find_node(reference).map_err(|refusal| errors::of_refusal(&refusal))
 }
 
-#[tonic::async_trait]
 impl Nodes for Daemon {
     async fn list(
         &self,

@@ -17,7 +17,6 @@ use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Policy for Daemon {
     async fn export(
         &self,

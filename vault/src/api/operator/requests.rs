@@ -26,7 +26,6 @@ const APPROVERS_SHOWN: usize = 5;
 
 type Closed = Result<Response<v1::AccessRequest>, Status>;
 
-#[tonic::async_trait]
 impl Requests for Daemon {
     async fn create(
         &self,

@@ -24,7 +24,6 @@ use crate::node::Daemon;
 /// The maximum number of nodes listed as holding up a rotation.
 const MISSING_SHOWN_MAX: usize = 10;
 
-#[tonic::async_trait]
 impl Roots for Daemon {
     type WatchStream = ResponseStream<v1::RootStatusResponse>;
 

@@ -400,7 +400,6 @@ pub(in crate::api) async fn update_secret(
 /// Implements the gRPC service for one class.
 macro_rules! serve {
     ($service:path, $class:expr, $($more:tt)*) => {
-        #[tonic::async_trait]
         impl $service for Daemon {
             $($more)*
 

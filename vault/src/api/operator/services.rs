@@ -48,7 +48,6 @@ fn task_messages<'a>(
     tasks.into_iter().map(describe).collect()
 }
 
-#[tonic::async_trait]
 impl Services for Daemon {
     type WatchStream = ResponseStream<ServiceAndTasks>;
     type LogsStream = ResponseStream<LogsChunk>;

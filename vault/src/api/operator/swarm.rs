@@ -60,7 +60,6 @@ fn enable(volumes: Option<&Arc<Volumes>>) {
     }
 }
 
-#[tonic::async_trait]
 impl Swarm for Daemon {
     type WatchKeysStream = ResponseStream<KeyStatusResponse>;
 

@@ -11,7 +11,6 @@ use tonic::{Request, Response, Status};
 use crate::api::{convert, errors};
 use crate::node::Daemon;
 
-#[tonic::async_trait]
 impl Tokens for Daemon {
     async fn create(
         &self,
