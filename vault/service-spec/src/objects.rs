@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use coffer_core::time::Timestamp;
 use coffer_proto::v1;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// A secret or config. The fields are borrowed, because a list may have thousands of these.
 #[derive(Serialize)]
@@ -46,6 +46,79 @@ struct Driver<'a> {
     name: &'a str,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Node<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    version: Version,
+    created_at: String,
+    updated_at: String,
+    spec: NodeSpec<'a>,
+    description: Description<'a>,
+    status: NodeStatus<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    manager_status: Option<ManagerStatus<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeSpec<'a> {
+    labels: &'a BTreeMap<String, String>,
+    role: &'a str,
+    availability: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Description<'a> {
+    hostname: &'a str,
+    platform: Platform<'a>,
+    resources: Resources,
+    engine: Engine<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Platform<'a> {
+    architecture: &'a str,
+    #[serde(rename = "OS")]
+    os: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Resources {
+    #[serde(rename = "NanoCPUs")]
+    nano_cpus: u64,
+    memory_bytes: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Engine<'a> {
+    #[serde(rename = "EngineVersion")]
+    version: &'a str,
+    labels: &'a BTreeMap<String, String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeStatus<'a> {
+    state: &'a str,
+    addr: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ManagerStatus<'a> {
+    leader: bool,
+    reachability: &'a str,
+    addr: &'a str,
+}
+
 fn time(nanos: i64) -> String {
     Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
 }
@@ -80,31 +153,32 @@ pub fn node_message(node: &v1::Node) -> Option<String> {
 
 /// Returns a node as a JSON value, to which callers can add their own fields.
 pub fn node(node: &v1::Node) -> Value {
-    let mut tree = json!({
-        "ID": node.id,
-        "Version": { "Index": node.version_index },
-        "CreatedAt": time(node.created_at),
-        "UpdatedAt": time(node.updated_at),
-        "Spec": {
-            "Labels": node.labels,
-            "Role": node.role().word(),
-            "Availability": node.availability().word(),
+    let node = Node {
+        id: &node.id,
+        version: Version { index: node.version_index },
+        created_at: time(node.created_at),
+        updated_at: time(node.updated_at),
+        spec: NodeSpec {
+            labels: &node.labels,
+            role: node.role().word(),
+            availability: node.availability().word(),
         },
-        "Description": {
-            "Hostname": node.hostname,
-            "Platform": { "Architecture": node.architecture, "OS": node.os },
-            "Resources": { "NanoCPUs": node.nano_cpus, "MemoryBytes": node.memory_bytes },
-            "Engine": { "EngineVersion": node.engine_version, "Labels": node.engine_labels },
+        description: Description {
+            hostname: &node.hostname,
+            platform: Platform { architecture: &node.architecture, os: &node.os },
+            resources: Resources { nano_cpus: node.nano_cpus, memory_bytes: node.memory_bytes },
+            engine: Engine { version: &node.engine_version, labels: &node.engine_labels },
         },
-        "Status": { "State": node.state().word(), "Addr": node.addr },
-    });
-    if let Some(message) = node_message(node) {
-        tree["Status"]["Message"] = message.into();
-    }
-    if let Some(manager) = &node.manager {
-        let reachability = manager.reachability().word();
-        tree["ManagerStatus"] =
-            json!({ "Leader": manager.leader, "Reachability": reachability, "Addr": manager.addr });
-    }
-    tree
+        status: NodeStatus {
+            state: node.state().word(),
+            addr: &node.addr,
+            message: node_message(node),
+        },
+        manager_status: node.manager.as_ref().map(|manager| ManagerStatus {
+            leader: manager.leader,
+            reachability: manager.reachability().word(),
+            addr: &manager.addr,
+        }),
+    };
+    serde_json::to_value(node).expect("all map keys are strings")
 }

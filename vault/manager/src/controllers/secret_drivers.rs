@@ -21,8 +21,7 @@ use coffer_http::unix::{Local, LocalError};
 use coffer_os::error_chain::chain;
 use coffer_raft::View;
 use hyper::Method;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Controller, Next};
@@ -62,6 +61,14 @@ struct Activation {
     implements: Option<Vec<String>>,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SecretRequest<'a> {
+    secret_name: &'a str,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    secret_labels: &'a BTreeMap<String, String>,
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct SecretResponse {
@@ -89,11 +96,9 @@ pub async fn fetch(
     if !known.implements.iter().flatten().any(|kind| kind == KIND) {
         return Err(PluginError::Kind(driver.clone()));
     }
-    let mut asked = json!({"SecretName": name.as_str()});
-    if !labels.as_map().is_empty() {
-        asked["SecretLabels"] = json!(labels.as_map());
-    }
-    let answer = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
+    let request = SecretRequest { secret_name: name.as_str(), secret_labels: labels.as_map() };
+    let request = serde_json::to_value(request).expect("all map keys are strings");
+    let answer = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(request)).await;
     let answer: SecretResponse = answer.map_err(failed)?;
     // The response buffers contain the secret value, but they are wiped when they are freed.
     if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
