@@ -46,7 +46,9 @@ use crate::args::{SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::context::Context;
 use crate::host::{DaemonAddr, Host, ReadConsistency};
 use crate::human::os_error;
-use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{
+    CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX, ROLE_CHANGE_DEADLINE,
+};
 use crate::session::{LoginRequired, Session};
 pub(crate) use access::{
     Binding, CanIResponse, GrantResponse, IdentityChange, RightHolder, Subject, WhoAmIResponse,
@@ -288,7 +290,7 @@ impl Client {
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
         let mut swarm = self.swarm();
         let call = swarm.await_lock(v1::AwaitLockRequest {});
-        self.request_within(JOIN_DEADLINE, call).await
+        self.request_within(ROLE_CHANGE_DEADLINE, call).await
     }
 
     /// Returns the active and pending unlock keys. If `rotate` is set, a new pending key is created
@@ -306,7 +308,7 @@ impl Client {
     pub(crate) async fn unlock(&self, key: &str) -> Result<(), CallError> {
         let request = v1::UnlockRequest { unlock_key: key.to_owned() };
         let mut swarm = self.swarm();
-        self.request_within(JOIN_DEADLINE, swarm.unlock(request)).await?;
+        self.request_within(ROLE_CHANGE_DEADLINE, swarm.unlock(request)).await?;
         Ok(())
     }
 }

@@ -70,8 +70,8 @@ use join::{JoinError, JoinOptions, JoinedNode};
 use port::{Addresses, NodePort, ServeNodes};
 use tasks::Tasks;
 
-/// How long a joining manager waits to become a voter. Swarm uses the same timeout.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a join waits without progress. Swarm uses the same timeout.
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait for readers to release a stopping manager.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -480,8 +480,8 @@ impl Daemon {
                 let manager = Arc::new(*manager);
                 tracing::info!(node = %manager.node_id(), "joined as a manager");
                 self.start_manager(Arc::clone(&manager), port).await;
-                let voting = timeout(JOIN_TIMEOUT, manager.consensus().wait_until_voter()).await;
-                Ok((Role::Manager, voting.is_ok()))
+                let is_voter = manager.consensus().wait_until_voter(JOIN_TIMEOUT);
+                Ok((Role::Manager, timeout(JOIN_TIMEOUT, is_voter).await == Ok(true)))
             }
             JoinedNode::Worker(worker) => {
                 // Workers accept no connections.

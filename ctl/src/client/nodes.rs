@@ -9,7 +9,7 @@ use coffer_proto::v1::{
 };
 
 use super::{CallError, Channel, Client, require};
-use crate::limits::JOIN_DEADLINE;
+use crate::limits::{JOIN_DEADLINE, ROLE_CHANGE_DEADLINE};
 
 impl Client {
     fn nodes_client(&self) -> NodesClient<Channel> {
@@ -37,7 +37,7 @@ impl Client {
     pub(crate) async fn preview_force_new_cluster(&self) -> Result<RecoverableState, CallError> {
         let request = v1::InitRequest { dry_run: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
-        let answer = self.request_within(JOIN_DEADLINE, swarm.init(request)).await?;
+        let answer = self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?;
         Ok(answer.recoverable.unwrap_or_default())
     }
 
@@ -45,7 +45,7 @@ impl Client {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
         Ok(super::initialized(
-            self.request_within(JOIN_DEADLINE, swarm.init(request)).await?,
+            self.request_within(ROLE_CHANGE_DEADLINE, swarm.init(request)).await?,
             false,
         )?
         .0)
@@ -55,8 +55,9 @@ impl Client {
     /// they still count it as a member.
     pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
         let mut swarm = self.swarm();
-        let left =
-            self.request_within(JOIN_DEADLINE, swarm.leave(v1::LeaveRequest { force })).await?;
+        let left = self
+            .request_within(ROLE_CHANGE_DEADLINE, swarm.leave(v1::LeaveRequest { force }))
+            .await?;
         Ok(left.is_still_listed)
     }
 
@@ -101,7 +102,7 @@ impl Client {
             // display.
             self.has_warned.store(true, Ordering::Relaxed);
         }
-        self.request_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
+        self.request_within(ROLE_CHANGE_DEADLINE, self.nodes_client().update(request)).await?;
         Ok(())
     }
 

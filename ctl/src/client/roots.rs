@@ -54,7 +54,7 @@ impl Client {
             let codec = WipingCodec::<_, v1::RotateRootResponse>::new();
             caller.unary(Request::new(request), path, codec).await
         };
-        Ok(self.request_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
+        Ok(self.request_within(crate::limits::ROLE_CHANGE_DEADLINE, call).await?.demoted)
     }
 
     /// Aborts the root CA rotation that is in progress.

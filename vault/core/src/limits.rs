@@ -521,6 +521,9 @@ pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
 /// The maximum clock offset, in either direction, between a joining node and the manager it
 /// contacts. This is half the amount by which certificates are backdated.
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
+/// How much longer a join waits for a new manager that is still receiving the cluster's data. After
+/// that, the join continues in the background.
+pub const JOIN_COPY_SECS_MAX: u64 = 5 * 60;
 
 /// How often a node checks that its Docker Engine is responding.
 pub const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);

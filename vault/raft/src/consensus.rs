@@ -43,7 +43,7 @@ use super::network::{
 };
 use super::reads::{Freshness, ReadTarget, Reads};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
-use super::types::{Member, Proposal, ServerMetrics, Types};
+use super::types::{Member, Proposal, Types};
 
 /// The delay before repeating a snapshot request that Raft may have dropped.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
@@ -163,9 +163,8 @@ impl Consensus {
         let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
         let (dialer, late) = (start.dialer, LateResponses::default());
         let peers = Peers { own, dialer, keys: Arc::clone(&keys), late };
-        let network = Network(peers.clone());
-        let raft = Raft::new(start.raft_id, config, network, log.clone(), machine).await;
-        let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        let raft = Raft::new(start.raft_id, config, Network(peers.clone()), log.clone(), machine);
+        let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         let ready = members::wait_for_membership_metrics(&raft).await;
         ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer));
@@ -188,6 +187,7 @@ impl Consensus {
             stamps: Arc::clone(&stamps),
             views: views.clone(),
             leader_contact: LastEventTime::new(),
+            copy_progress: LastEventTime::new(),
             late: peers.late.clone(),
             dialer: Arc::clone(&peers.dialer),
         };
@@ -253,7 +253,7 @@ impl Consensus {
         &self,
         mut command: Command,
     ) -> impl Future<Output = Result<(u64, Outcome), ProposeError>> {
-        if command.request.is_none() && self.has_peers() {
+        if command.request.is_none() && !self.is_alone() {
             // The ID prevents a retry after a leader change from applying the command twice.
             command.request = Some(RequestId(entropy::random()));
         }
@@ -329,7 +329,9 @@ impl Consensus {
             Err(ClientWriteError::ForwardToLeader(leader)) => leader,
             Err(_) => return Err(AttemptError::Unknown),
         };
-        let Some((id, member)) = leader.leader_id.zip(leader.leader_node) else {
+        let while_joining = || members::leader_while_joining(&self.raft, &self.peers.dialer);
+        let Some((id, member)) = leader.leader_id.zip(leader.leader_node).or_else(while_joining)
+        else {
             // Leadership may have been lost after the command was appended to the log.
             return Err(AttemptError::Unknown);
         };
@@ -364,30 +366,20 @@ impl Consensus {
         if self.is_alone() { ProposeError::Busy } else { ProposeError::NoLeader }
     }
 
-    /// Returns whether this manager is the only Raft member.
+    /// Returns whether this manager is the only Raft member. Counting the members is not enough,
+    /// because a new manager's log starts empty, and then lists only the cluster's first manager.
     pub fn is_alone(&self) -> bool {
-        !self.has_peers()
-    }
-
-    /// Waits until this manager is a voter and the membership change is committed.
-    pub async fn wait_until_voter(&self) {
-        let own = *self.raft.node_id();
-        let mut metrics = self.raft.server_metrics();
-        let votes = |metrics: &ServerMetrics| {
-            let sets = metrics.committed_membership_config.membership().get_joint_config();
-            matches!(sets.as_slice(), [voters] if voters.contains(&own))
-        };
-        while !votes(&metrics.borrow_watched()) {
-            if metrics.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    fn has_peers(&self) -> bool {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().nodes().nth(1).is_some()
+        metrics.membership_config.membership().nodes().map(|(id, _)| id).eq([self.raft.node_id()])
+    }
+
+    /// Waits until this manager is a voter and the membership change is committed. Returns `false`
+    /// if Raft stops, or if none of the cluster's existing data has arrived for `idle_limit`.
+    ///
+    /// The future does not borrow this handle, so it does not keep a stopping manager alive.
+    pub fn wait_until_voter(&self, idle_limit: Duration) -> impl Future<Output = bool> + use<> {
+        members::wait_until_voter(&self.raft, self.rpc_handler.copy_progress.clone(), idle_limit)
     }
 
     /// Returns a view that includes everything any manager acknowledged before this call.

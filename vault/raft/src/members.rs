@@ -12,10 +12,11 @@ use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Raft, ServerState};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::machine::Machine;
-use super::types::{Member, StoredMembership, Types, member_list};
+use super::network::LastEventTime;
+use super::types::{Member, ServerMetrics, StoredMembership, Types, member_list};
 
 /// The polling interval while waiting for heartbeat responses.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
@@ -139,7 +140,7 @@ pub(super) async fn wait_for_membership_metrics(
 /// Sets the dialer's peers from the current membership, and keeps them in sync with the log.
 pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
     let mut metrics = raft.server_metrics();
-    let publish = move |metrics: super::types::ServerMetrics| {
+    let publish = move |metrics: ServerMetrics| {
         let newest = member_list(&metrics.membership_config);
         let committed = member_list(&metrics.committed_membership_config).members;
         dialer.update(|peers| peers.set_logged(newest, committed));
@@ -171,6 +172,42 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
         let answered = answered_within(elapsed);
         if answered.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
             return answered;
+        }
+    }
+}
+
+/// Returns the leader to a new manager whose log does not list it yet. Until the log catches up,
+/// the members are known only from the join response.
+pub(super) fn leader_while_joining(
+    raft: &Raft<Types, Machine>,
+    dialer: &Dialer,
+) -> Option<(u64, Member)> {
+    let metrics = raft.server_metrics().borrow_watched().clone();
+    let is_joining = metrics.membership_config.membership().get_node(raft.node_id()).is_none();
+    let leader = metrics.current_leader.filter(|id| is_joining && id != raft.node_id())?;
+    let listed = dialer.members().into_iter().find(|member| member.raft_id == leader)?;
+    Some((leader, listed.into()))
+}
+
+/// Waits until this manager is a voter, for at most `idle_limit` after the last `progress`.
+pub(super) fn wait_until_voter(
+    raft: &Raft<Types, Machine>,
+    progress: LastEventTime,
+    idle_limit: Duration,
+) -> impl Future<Output = bool> + use<> {
+    let (own, mut metrics) = (*raft.node_id(), raft.server_metrics());
+    let is_voter = move |metrics: &ServerMetrics| {
+        let sets = metrics.committed_membership_config.membership().get_joint_config();
+        matches!(sets.as_slice(), [voters] if voters.contains(&own))
+    };
+    async move {
+        loop {
+            let left = idle_limit.saturating_sub(Duration::from_millis(progress.elapsed_millis()));
+            match timeout(left, metrics.wait_until(is_voter)).await {
+                Ok(reached) => return reached.is_ok(),
+                Err(_) if left.is_zero() => return false,
+                Err(_) => {}
+            }
         }
     }
 }

@@ -25,7 +25,7 @@ pub type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, 
 const DEADLINE: Duration = Duration::from_secs(20);
 /// The timeout for role changes. A leaving node waits for its tasks and the other managers, and a
 /// joining node waits until it has caught up.
-const LONG_DEADLINE: Duration = Duration::from_mins(1);
+pub(crate) const LONG_DEADLINE: Duration = Duration::from_mins(1);
 /// The maximum size of a response. It can be generous, because our own handlers already limit their
 /// response sizes.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;

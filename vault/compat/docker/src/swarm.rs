@@ -5,6 +5,7 @@ use coffer_service_spec::request_json::JsonObject;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::calls::{self, long_rpc, rpc};
 use crate::http_error::HttpError;
@@ -96,10 +97,10 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             volumes: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
-        match long_rpc(async move { swarm.join(request).await }).await {
-            Ok(joined) if joined.done => return done(StatusCode::OK),
-            Ok(_) => return Err(unavailable(STILL_JOINING)),
-            Err(refused) => last = join_error(refused),
+        match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
+            Ok(Ok(joined)) if joined.get_ref().done => return done(StatusCode::OK),
+            Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
+            Ok(Err(refused)) => last = join_error(refused.into()),
         }
     }
     Err(last)

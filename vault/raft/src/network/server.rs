@@ -77,6 +77,8 @@ pub struct RpcHandler {
     pub(crate) views: watch::Receiver<View>,
     /// The time of the last contact with a leader.
     pub(crate) leader_contact: LastEventTime,
+    /// When this manager last received part of a snapshot, or log entries from before it joined.
+    pub(crate) copy_progress: LastEventTime,
     pub(crate) late: LateResponses,
     /// Tracks the peers whose calls are accepted.
     pub(crate) dialer: Arc<Dialer>,
@@ -163,6 +165,10 @@ impl RpcHandler {
         self.leader_contact.now();
         let keys = std::mem::take(&mut request.keys);
         let append = wire::append_from(request).map_err(decode_error)?;
+        // A manager's Raft ID is the index of the log entry that admitted it.
+        if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.own.raft_id) {
+            self.copy_progress.now();
+        }
         self.take_keys(keys).await?;
         Ok(append)
     }
@@ -264,7 +270,7 @@ impl RaftCalls for RpcHandler {
         let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
         self.take_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
-        incoming.fill(&mut pieces).await?;
+        incoming.fill(&mut pieces, &self.copy_progress).await?;
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
         if view.meta() != meta {
@@ -393,7 +399,11 @@ impl IncomingSnapshot {
         Self(DraftFile::new(folder, name), Arc::clone(folder))
     }
 
-    async fn fill(&self, pieces: &mut Streaming<v1::RaftSnapshotPiece>) -> Result<(), Status> {
+    async fn fill(
+        &self,
+        pieces: &mut Streaming<v1::RaftSnapshotPiece>,
+        progress: &LastEventTime,
+    ) -> Result<(), Status> {
         let failed = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
         let file = self.1.create(self.0.name()).map_err(failed)?;
         let mut length = 0_u64;
@@ -410,6 +420,7 @@ impl IncomingSnapshot {
             let written = simulation::blocking(move || file.write_at(at, &bytes)).await;
             written.flatten().map_err(failed)?;
             length = next;
+            progress.now();
         }
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! The `Swarm` service, which creates, joins, inspects and configures a cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, RequiredRight, Verb};
 use coffer_core::cluster::settings::SettingsChange;
+use coffer_core::limits::JOIN_COPY_SECS_MAX;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{Locked, Manager, UnlockKeys};
@@ -19,6 +21,7 @@ use coffer_proto::v1::{
     UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use coffer_raft::{Freshness, View};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
@@ -27,7 +30,7 @@ use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
 use crate::node::port::Addresses;
-use crate::node::{CallError, Daemon, ForcePreview, ProbedManager};
+use crate::node::{CallError, Daemon, ForcePreview, JOIN_TIMEOUT, ProbedManager};
 
 /// The message returned instead of the manager join token to callers other than root.
 const MANAGER_WITHHELD: &str =
@@ -133,6 +136,7 @@ impl Swarm for Daemon {
         let joined = self.join(remote, token, availability, addresses).await;
         let (role, done) = joined.map_err(|error| errors::of_init(&error))?;
         enable(volumes);
+        let done = done || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
@@ -411,4 +415,12 @@ fn key_status(manager: &Manager, view: &View) -> KeyStatus {
         values_left: state.sealed_before(newest),
         epochs_kept: kept.into_iter().map(|epoch| epoch.0).collect(),
     }
+}
+
+/// Keeps waiting for a new manager's vote while it is receiving the cluster's data, which takes
+/// long for a large store or over a slow link. The node can leave or shut down in the meantime.
+async fn wait_while_copying(daemon: &Daemon) -> bool {
+    let is_voter = daemon.manager().map(|one| one.consensus().wait_until_voter(JOIN_TIMEOUT));
+    let Ok(is_voter) = is_voter else { return false };
+    timeout(Duration::from_secs(JOIN_COPY_SECS_MAX), is_voter).await == Ok(true)
 }
