@@ -56,13 +56,13 @@ pub(crate) const ANSWER_BYTES_MAX: u64 = 256;
 /// The delay between checks when the CLI polls for a change.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// The timeout for a role change, which covers connecting plus a 20 s wait for the other
-/// managers.
+/// The timeout for calls that can change a node's role or restart its manager. It covers connecting
+/// plus a 20 s wait for the other managers.
 pub(crate) const ROLE_CHANGE_DEADLINE: Duration = Duration::from_mins(1);
 
 /// The timeout for joining, during which a new manager also copies the cluster's data.
-pub(crate) const JOIN_DEADLINE: Duration = ROLE_CHANGE_DEADLINE
-    .saturating_add(Duration::from_secs(coffer_core::limits::JOIN_COPY_SECS_MAX));
+pub(crate) const JOIN_DEADLINE: Duration =
+    ROLE_CHANGE_DEADLINE.saturating_add(coffer_core::limits::JOIN_COPY_TIMEOUT);
 
 /// The timeout for sending, verifying and restoring a backup of several gigabytes.
 pub(crate) const BACKUP_DEADLINE: Duration = Duration::from_hours(1);

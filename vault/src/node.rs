@@ -206,7 +206,7 @@ pub struct Daemon {
     agent: parking_lot::Mutex<Option<AgentHandle>>,
     /// A lock that serializes role changes such as init, join and leave. A second init waits for
     /// the first, and is then rejected.
-    founding: Mutex<()>,
+    role_change: Mutex<()>,
     /// Limits the cryptographic work that nodes trigger: handshakes and certificate issuance.
     pub(crate) turns: Arc<PollLimiter>,
     /// Serves node connections when there are many of them.
@@ -284,7 +284,7 @@ impl Daemon {
             working: Mutex::new(None),
             agent: parking_lot::Mutex::new(None),
             locked: locked::LockedNode::new(is_locked),
-            founding: Mutex::new(()),
+            role_change: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
             node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
@@ -439,7 +439,7 @@ impl Daemon {
         autolock: bool,
         settings: SettingsChange,
     ) -> Result<CreatedCluster, InitError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
         let founding =
@@ -469,7 +469,7 @@ impl Daemon {
         availability: Availability,
         addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
         let place = self.manager_description(addr);
@@ -526,15 +526,15 @@ impl Daemon {
     /// Waits for any init, join, leave, unlock or other role change to finish. Returns whether one
     /// was in progress.
     pub(crate) async fn finish_role_change(&self) -> bool {
-        let is_running = self.founding.try_lock().is_err();
-        drop(self.founding.lock().await);
+        let is_running = self.role_change.try_lock().is_err();
+        drop(self.role_change.lock().await);
         is_running
     }
 
     /// Stops the tasks, then consensus, then secret delivery.
     pub async fn shutdown(self: Arc<Self>) {
         // Wait for any role change in progress, so that the tasks that it starts are also stopped.
-        let alone = self.founding.lock().await;
+        let alone = self.role_change.lock().await;
         self.stop_worker(WorkerControl::Stop).await;
         self.wind_down().await;
         tokio::join!(self.node_runtime.stop(), self.callers.stop(), self.tasks.stop());

@@ -22,5 +22,6 @@ mod roots;
 mod rotation;
 mod serving;
 mod shutdown;
+mod slow_join;
 mod tasks;
 mod workers;

@@ -523,7 +523,7 @@ pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
 /// How much longer a join waits for a new manager that is still receiving the cluster's data. After
 /// that, the join continues in the background.
-pub const JOIN_COPY_SECS_MAX: u64 = 5 * 60;
+pub const JOIN_COPY_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How often a node checks that its Docker Engine is responding.
 pub const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);

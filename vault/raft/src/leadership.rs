@@ -34,7 +34,7 @@ pub(super) fn watch_leadership(
         loop {
             let is_leader = metrics.borrow_watched().state == ServerState::Leader;
             if is_leader && !*sender.borrow() {
-                begun.now();
+                begun.record();
             }
             sender.send_if_modified(|leads| std::mem::replace(leads, is_leader) != is_leader);
             if metrics.changed().await.is_err() {

@@ -12,7 +12,7 @@ use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Raft, ServerState};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::machine::Machine;
 use super::network::LastEventTime;
@@ -120,8 +120,8 @@ impl RaftStatus {
     }
 }
 
-/// Waits until Raft's metrics reflect the membership in the log and snapshot. Until then, a manager
-/// with peers would conclude that it is the only member.
+/// Waits until Raft's metrics reflect the membership in the log and snapshot. Until then, they list
+/// no members.
 pub(super) async fn wait_for_membership_metrics(
     raft: &Raft<Types, Machine>,
 ) -> Result<(), Fatal<Types>> {
@@ -201,14 +201,7 @@ pub(super) fn wait_until_voter(
         matches!(sets.as_slice(), [voters] if voters.contains(&own))
     };
     async move {
-        loop {
-            let left = idle_limit.saturating_sub(Duration::from_millis(progress.elapsed_millis()));
-            match timeout(left, metrics.wait_until(is_voter)).await {
-                Ok(reached) => return reached.is_ok(),
-                Err(_) if left.is_zero() => return false,
-                Err(_) => {}
-            }
-        }
+        matches!(progress.idle_timeout(idle_limit, metrics.wait_until(is_voter)).await, Ok(Ok(_)))
     }
 }
 

@@ -93,7 +93,7 @@ impl Daemon {
     pub async fn force_new_cluster(
         &self,
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         self.preview_force().await?;
         let unlock = self.manager_to_recover()?.locking().disk_key.unlock_key();
         self.wind_down().await;

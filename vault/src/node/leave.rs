@@ -60,7 +60,7 @@ impl Daemon {
     /// Leaves the cluster. Only the daemon's owner may do this on a manager. Returns `false` if the
     /// other managers were unreachable and therefore still list this one.
     pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<bool, LeaveError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         // Check after taking the lock, because the node may have been promoted in the meantime.
         if !is_owner && matches!(self.manager(), Ok(_) | Err(CallError::Locked)) {
             return Err(LeaveError::RootOnly);

@@ -112,7 +112,7 @@ impl Daemon {
         // are rejected below.
         sleep(self.locked.pause_left(user).await).await;
         let mut tried = self.locked.tried.lock().await;
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         match self.manager() {
             Ok(_) => return Err(UnlockError::NotLocked),
             Err(CallError::Locked) => {}

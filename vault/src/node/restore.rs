@@ -24,7 +24,7 @@ impl Daemon {
         contents: Contents,
         advertise: &str,
     ) -> Result<RestoredCluster, InitError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         if self.manager().is_ok() {
             return Err(InitError::Exists);
         }

@@ -65,7 +65,7 @@ impl Daemon {
     async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
         // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
         // this task.
-        let Ok(_alone) = self.founding.try_lock() else { return Err(InitError::Exists) };
+        let Ok(_alone) = self.role_change.try_lock() else { return Err(InitError::Exists) };
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
         // be out of date.
         let joined_at =
@@ -84,7 +84,7 @@ impl Daemon {
 
     /// Erases this manager's copy of the store, and continues as a worker.
     async fn become_worker(&self, demoted: &Weak<Manager>) -> Result<(), InitError> {
-        let _alone = self.founding.lock().await;
+        let _alone = self.role_change.lock().await;
         // In the meantime, this node may have left or joined another cluster.
         let manager = self.manager().ok().filter(|now| Arc::downgrade(now).ptr_eq(demoted));
         let Some(manager) = manager else { return Ok(()) };

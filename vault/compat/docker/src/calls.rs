@@ -24,7 +24,7 @@ pub type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, 
 /// The default timeout for a call. Docker uses the same timeout for calls to its managers.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// The timeout for role changes. A leaving node waits for its tasks and the other managers, and a
-/// joining node waits until it has caught up.
+/// joining node waits for the cluster's data.
 pub(crate) const LONG_DEADLINE: Duration = Duration::from_mins(1);
 /// The maximum size of a response. It can be generous, because our own handlers already limit their
 /// response sizes.

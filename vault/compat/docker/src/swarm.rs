@@ -6,6 +6,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::calls::{self, long_rpc, rpc};
 use crate::http_error::HttpError;
@@ -100,6 +101,8 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
             Ok(Ok(joined)) if joined.get_ref().done => return done(StatusCode::OK),
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
+            // Trying the next address would undo the operator's leave.
+            Ok(Err(canceled)) if canceled.code() == Code::Aborted => return Err(canceled.into()),
             Ok(Err(refused)) => last = join_error(refused.into()),
         }
     }

@@ -28,6 +28,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::envelope::Envelope;
+use super::last_event::LastEventTime;
 use super::late::LateResponses;
 use super::wire;
 use crate::codec::{self, CodecError};
@@ -304,11 +305,15 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.client(Lane::Snapshot)?;
         let keys = wire::data_keys_to(&self.peers.keys.export());
         let head = v1::RaftSnapshotHead { keys, ..wire::meta_to(&vote, &snapshot.meta) };
-        let pieces = pieces(head, snapshot.snapshot);
+        // Time out only a stalled transfer. A retry starts from the beginning, so with a limit on
+        // the total time, a large snapshot would never arrive over a slow link.
+        let progress = LastEventTime::new();
+        let sent = progress.clone();
+        let pieces = pieces(head, snapshot.snapshot).inspect(move |_| sent.record());
         let sending = client.snapshot(self.peers.own.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = timeout(option.hard_ttl(), sending) => {
+            answer = progress.idle_timeout(option.hard_ttl(), sending) => {
                 let answer = answer.map_err(|late| StreamingError::Unreachable(unreachable(&late)))?;
                 let answer = answer.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
                 let vote = wire::vote_from(answer.into_inner().vote);

@@ -3,8 +3,6 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
@@ -31,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::envelope::Envelope;
+use super::last_event::LastEventTime;
 use super::late::LateResponses;
 use super::wire;
 use crate::codec::{self, CodecError};
@@ -39,30 +38,6 @@ use crate::types::{Proposal, Types, log_id};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
 const APPENDS_WAITING: usize = 16;
-
-/// The time of a recurring event, such as contact with the leader, stored as milliseconds since
-/// this value was created.
-#[derive(Clone)]
-pub(crate) struct LastEventTime(Arc<(Instant, AtomicU64)>);
-
-impl LastEventTime {
-    pub(crate) fn new() -> Self {
-        Self(Arc::new((Instant::now(), AtomicU64::new(0))))
-    }
-
-    fn millis(&self) -> u64 {
-        u64::try_from(self.0.0.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    pub(crate) fn now(&self) {
-        self.0.1.store(self.millis(), Ordering::Relaxed);
-    }
-
-    /// Returns the milliseconds since the event was last recorded.
-    pub(crate) fn elapsed_millis(&self) -> u64 {
-        self.millis().saturating_sub(self.0.1.load(Ordering::Relaxed))
-    }
-}
 
 /// The handler for incoming Raft RPCs.
 #[derive(Clone)]
@@ -162,12 +137,12 @@ impl RpcHandler {
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.member(from)?;
         check_vote_owner(from, request.vote.as_ref())?;
-        self.leader_contact.now();
+        self.leader_contact.record();
         let keys = std::mem::take(&mut request.keys);
         let append = wire::append_from(request).map_err(decode_error)?;
         // A manager's Raft ID is the index of the log entry that admitted it.
         if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.own.raft_id) {
-            self.copy_progress.now();
+            self.copy_progress.record();
         }
         self.take_keys(keys).await?;
         Ok(append)
@@ -228,7 +203,7 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::RaftAppendRequest>,
     ) -> Result<Response<v1::RaftAppendResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
-        self.leader_contact.now();
+        self.leader_contact.record();
         let append = wire::append_from(request.into_inner()).map_err(decode_error)?;
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
@@ -273,6 +248,7 @@ impl RaftCalls for RpcHandler {
         incoming.fill(&mut pieces, &self.copy_progress).await?;
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
+        self.copy_progress.record();
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
@@ -420,7 +396,7 @@ impl IncomingSnapshot {
             let written = simulation::blocking(move || file.write_at(at, &bytes)).await;
             written.flatten().map_err(failed)?;
             length = next;
-            progress.now();
+            progress.record();
         }
         Ok(())
     }

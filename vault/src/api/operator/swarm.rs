@@ -1,12 +1,11 @@
 //! The `Swarm` service, which creates, joins, inspects and configures a cluster.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, RequiredRight, Verb};
 use coffer_core::cluster::settings::SettingsChange;
-use coffer_core::limits::JOIN_COPY_SECS_MAX;
+use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{Locked, Manager, UnlockKeys};
@@ -35,6 +34,8 @@ use crate::node::{CallError, Daemon, ForcePreview, JOIN_TIMEOUT, ProbedManager};
 /// The message returned instead of the manager join token to callers other than root.
 const MANAGER_WITHHELD: &str =
     "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
+const JOIN_CANCELED: &str =
+    "the join was canceled, because this node left the cluster or was demoted";
 const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --autolock, --cert-expiry and --task-history-limit, and change them afterward with 'swarm update'";
 
 impl Daemon {
@@ -140,7 +141,7 @@ impl Swarm for Daemon {
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),
-            (Err(error), None) => return Err(error.into()),
+            (Err(_), None) => return Err(Status::aborted(JOIN_CANCELED)),
         };
         let role = match role {
             Role::Worker => NodeRole::Worker,
@@ -422,5 +423,5 @@ fn key_status(manager: &Manager, view: &View) -> KeyStatus {
 async fn wait_while_copying(daemon: &Daemon) -> bool {
     let is_voter = daemon.manager().map(|one| one.consensus().wait_until_voter(JOIN_TIMEOUT));
     let Ok(is_voter) = is_voter else { return false };
-    timeout(Duration::from_secs(JOIN_COPY_SECS_MAX), is_voter).await == Ok(true)
+    timeout(JOIN_COPY_TIMEOUT, is_voter).await == Ok(true)
 }
