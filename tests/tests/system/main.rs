@@ -7,6 +7,7 @@ mod attacks;
 mod backup;
 mod bad_input;
 mod canary;
+mod certs;
 mod cluster;
 mod crash;
 mod damage;
