@@ -151,7 +151,7 @@ impl SignatureScheme {
     }
 
     /// Returns the DER-encoded algorithm identifier.
-    fn der(self) -> Vec<u8> {
+    pub(crate) fn der(self) -> Vec<u8> {
         let rsa = |last: u8| [&RSA_WITH[..], &[last], &NO_PARAMETERS].concat();
         match self {
             Self::Ecdsa(Hash::Sha256) => [&ECDSA_WITH[..], &[2]].concat(),

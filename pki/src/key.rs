@@ -12,7 +12,7 @@ use ring::signature::{
 };
 use zeroize::{Zeroize, Zeroizing};
 
-use crate::authority::AuthorityKey;
+use crate::authority::{AuthorityKey, Hash, SignatureScheme};
 use crate::pem;
 use crate::public::PublicKey;
 
@@ -42,6 +42,11 @@ impl KeyDocument {
         let made = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, random);
         let document = made.map_err(|_| KeyError)?;
         Ok(Self(Zeroizing::new(document.as_ref().into())))
+    }
+
+    /// Takes ownership of a PKCS #8 key of any type.
+    pub(crate) fn from_der(der: Box<[u8]>) -> Self {
+        Self(Zeroizing::new(der))
     }
 
     /// Decodes a single unencrypted PKCS #8 key from PEM. The contents are validated only when the
@@ -94,6 +99,15 @@ impl<'r> SigningKey<'r> {
             Pair::P256(_) => AuthorityKey::P256(self.public_key()),
             Pair::P384(_) => AuthorityKey::P384(self.public().to_vec()),
             Pair::Rsa(_) => AuthorityKey::Rsa(self.public().to_vec()),
+        }
+    }
+
+    /// Returns the algorithm that this key signs with.
+    pub(crate) fn scheme(&self) -> SignatureScheme {
+        match &self.pair {
+            Pair::P256(_) => SignatureScheme::Ecdsa(Hash::Sha256),
+            Pair::P384(_) => SignatureScheme::Ecdsa(Hash::Sha384),
+            Pair::Rsa(_) => SignatureScheme::Rsa(Hash::Sha256),
         }
     }
 

@@ -42,6 +42,7 @@ pub mod ssh;
 pub mod token;
 pub mod url;
 pub mod validity;
+pub mod workload;
 
 pub use credentials::Credentials;
 

@@ -58,11 +58,31 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
     }
 }
 
+/// Decodes the blocks with the label `kind`, and ignores everything around them, such as the
+/// descriptions that other tools print. Yields `None` for a damaged block.
+pub(crate) fn embedded(text: &str, kind: &str) -> impl Iterator<Item = Option<Vec<u8>>> {
+    let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
+    let blocks: Vec<&str> = text.split(&begin).skip(1).collect();
+    blocks.into_iter().map(move |block| {
+        let (digits, _) = block.split_at(block.find('-')?);
+        block.strip_prefix(digits)?.strip_prefix(&end)?;
+        decode(&digits.lines().map(str::trim).collect::<String>())
+    })
+}
+
 /// Encodes DER bytes as one PEM block with the label `kind`.
 pub(crate) fn format(kind: &str, der: &[u8]) -> String {
-    let digits: Vec<char> = STANDARD.encode(der).chars().collect();
-    let lines: String = digits.chunks(LINE).flat_map(|line| line.iter().chain(&['\n'])).collect();
-    format!("-----BEGIN {kind}-----\n{lines}-----END {kind}-----\n")
+    let (begin, end) = (format!("-----BEGIN {kind}-----\n"), format!("-----END {kind}-----\n"));
+    let lines = der.chunks(LINE / 4 * 3);
+    // Growing the buffer would leave copies of a private key in freed memory.
+    let sizes = [begin.len(), lines.len().saturating_mul(LINE + 1), end.len()];
+    let mut pem = String::with_capacity(sizes.iter().sum());
+    pem.push_str(&begin);
+    for line in lines {
+        STANDARD.encode_string(line, &mut pem);
+        pem.push('\n');
+    }
+    pem + &end
 }
 
 fn is_base64(line: &str) -> bool {

@@ -1,0 +1,265 @@
+//! Parses a CA's chain, and extracts the limits that it puts on the certificates below it.
+
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::prelude::FromDer as _;
+
+use super::constraints::Constraints;
+use super::encode::{self, Der};
+use super::request::{key_digest, key_id};
+use super::{CHAIN_BYTES_MAX, CHAIN_LENGTH_MAX, Serial, SubjectKey, Usage};
+use crate::authority::{AuthorityKey, SignatureScheme};
+use crate::certificate::{CERTIFICATE_BYTES_MAX, is_supported};
+use crate::pem;
+use crate::public::KeyDigest;
+
+/// The reason that a CA's chain cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChainError {
+    #[error("the chain is {bytes} bytes long; the limit is {CHAIN_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("the chain must contain 1 to {CHAIN_LENGTH_MAX} PEM certificates, but has {count}")]
+    Length { count: usize },
+    /// Positions start at 1.
+    #[error("certificate {position} of the chain {defect}")]
+    Certificate { position: usize, defect: CaError },
+}
+
+/// A defect in one certificate of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CaError {
+    #[error("is not valid X.509, or is longer than {CERTIFICATE_BYTES_MAX} bytes")]
+    Malformed,
+    #[error("has an unsupported key; use P-256, P-384, or RSA with 2048 to 4096 bits")]
+    Key,
+    #[error(
+        "is not a CA; it needs a subject, the basic constraint CA:TRUE and the key usage keyCertSign"
+    )]
+    NotCa,
+    #[error("cannot sign revocation lists; add cRLSign to its key usage")]
+    NoCrlSigning,
+    #[error("has the unsupported extension {oid}; have it reissued without that extension")]
+    Extension { oid: String },
+    #[error("has an invalid name constraint; use domains such as example.com, and IP networks")]
+    Constraint,
+    #[error(
+        "has a directory name constraint, which rustls and Go reject; constrain only DNS names and IP addresses"
+    )]
+    DirectoryConstraint,
+    #[error("has an unsupported signature algorithm; use SHA-256 or SHA-384, without RSA-PSS")]
+    Algorithm,
+    #[error(
+        "is not signed by the next one; list the signing CA first, then each issuer, and the root last"
+    )]
+    Issuer,
+    #[error("is the last one but is not self-signed; append its issuers, up to the root")]
+    NotRoot,
+    #[error("has the same subject or key as a later one; each CA needs its own")]
+    Repeated,
+    #[error("has a path length constraint of {limit}, which does not allow this many CAs below it")]
+    PathLength { limit: u32 },
+    #[error("expired {secs} s ago; replace the CA")]
+    Expired { secs: u64 },
+    #[error("is not valid for another {secs} s; check the clock")]
+    NotYetValid { secs: u64 },
+}
+
+/// The identifying fields of any certificate. Nothing has been verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// `None` if the serial number does not have the length that Coffer uses.
+    pub serial: Option<Serial>,
+    pub subject: String,
+    pub key: KeyDigest,
+    /// The subject key identifier.
+    pub key_id: Vec<u8>,
+    pub not_before_secs: u64,
+    pub not_after_secs: u64,
+}
+
+impl Summary {
+    /// Reads the first certificate in `text`.
+    pub fn of_pem(text: &str) -> Option<Self> {
+        Self::of_der(&pem::embedded(text, pem::CERTIFICATE).next()??)
+    }
+
+    pub fn of_der(der: &[u8]) -> Option<Self> {
+        let parsed = parse(der, CHAIN_BYTES_MAX).ok()?;
+        let (not_before_secs, not_after_secs) = validity(&parsed);
+        Some(Self {
+            serial: Serial::from_bytes(parsed.raw_serial()),
+            subject: parsed.subject().to_string().replace(char::is_control, "?"),
+            key: key_digest(parsed.public_key().raw),
+            key_id: subject_key_id(&parsed),
+            not_before_secs,
+            not_after_secs,
+        })
+    }
+}
+
+/// A CA and its issuers. It is never empty, and its signatures have not been verified.
+pub(super) struct Chain(Vec<Ca>);
+
+impl Chain {
+    pub(super) fn parse(text: &str) -> Result<Self, ChainError> {
+        if text.len() > CHAIN_BYTES_MAX {
+            return Err(ChainError::TooLarge { bytes: text.len() });
+        }
+        let blocks: Vec<_> = pem::embedded(text, pem::CERTIFICATE).collect();
+        if !(1..=CHAIN_LENGTH_MAX).contains(&blocks.len()) {
+            return Err(ChainError::Length { count: blocks.len() });
+        }
+        let cas = (1..).zip(blocks).map(|(position, der)| {
+            let ca = der.ok_or(CaError::Malformed).and_then(|der| Ca::parse(&der));
+            ca.map_err(|defect| ChainError::Certificate { position, defect })
+        });
+        cas.collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(super) fn cas(&self) -> &[Ca] {
+        &self.0
+    }
+
+    pub(super) fn first(&self) -> &Ca {
+        self.0.first().expect("a chain is never empty")
+    }
+
+    /// Returns the first and last second of the whole chain's validity, which must include now.
+    pub(super) fn validity_at(&self, now_secs: u64) -> Result<(u64, u64), ChainError> {
+        let (mut first, mut last) = (0, u64::MAX);
+        self.require(|_, ca| {
+            (first, last) = (first.max(ca.validity.0), last.min(ca.validity.1));
+            match (first.saturating_sub(now_secs), now_secs.saturating_sub(last)) {
+                (0, 0) => Ok(()),
+                (secs, 0) => Err(CaError::NotYetValid { secs }),
+                (_, secs) => Err(CaError::Expired { secs }),
+            }
+        })?;
+        Ok((first, last))
+    }
+
+    /// Fails unless the path length constraints allow `count` more CAs below this chain.
+    pub(super) fn require_room(&self, count: usize) -> Result<(), ChainError> {
+        self.require(|index, ca| {
+            let below = u32::try_from(index.saturating_add(count)).unwrap_or(u32::MAX);
+            let exceeded = ca.path_length.filter(|limit| *limit < below);
+            exceeded.map_or(Ok(()), |limit| Err(CaError::PathLength { limit }))
+        })
+    }
+
+    pub(super) fn allows(&self, usage: Usage) -> bool {
+        self.0.iter().all(|ca| ca.usage.is_some_and(|allowed| allowed.includes(usage)))
+    }
+
+    /// Applies `rule` to each CA and its index, and reports the first defect.
+    pub(super) fn require(
+        &self,
+        mut rule: impl FnMut(usize, &Ca) -> Result<(), CaError>,
+    ) -> Result<(), ChainError> {
+        self.0.iter().enumerate().try_for_each(|(index, ca)| {
+            let position = index.saturating_add(1);
+            rule(index, ca).map_err(|defect| ChainError::Certificate { position, defect })
+        })
+    }
+}
+
+/// One CA certificate.
+pub(super) struct Ca {
+    pub(super) der: Der,
+    pub(super) subject: Der,
+    pub(super) key: SubjectKey,
+    pub(super) verifier: AuthorityKey,
+    pub(super) validity: (u64, u64),
+    pub(super) path_length: Option<u32>,
+    pub(super) signs_crls: bool,
+    pub(super) constraints: Constraints,
+    /// The name constraints and extended key usage, which a cross certificate must repeat.
+    pub(super) restrictions: Vec<Der>,
+    /// `None` if the CA is not for TLS.
+    usage: Option<Usage>,
+}
+
+impl Ca {
+    fn parse(der: &[u8]) -> Result<Self, CaError> {
+        let parsed = parse(der, CERTIFICATE_BYTES_MAX)?;
+        // This fails if an extension is repeated.
+        parsed.extensions_map().map_err(|_| CaError::Malformed)?;
+        let basic = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
+        let basic = basic.filter(|basic| basic.value.ca).ok_or(CaError::NotCa)?;
+        let usage = parsed.key_usage().map_err(|_| CaError::Malformed)?.map(|usage| usage.value);
+        if usage.is_some_and(|usage| !usage.key_cert_sign()) || parsed.subject().iter().count() == 0
+        {
+            return Err(CaError::NotCa);
+        }
+        let mut ca = Self {
+            der: der.to_vec(),
+            subject: parsed.subject().as_raw().to_vec(),
+            key: SubjectKey { der: parsed.public_key().raw.to_vec(), id: subject_key_id(&parsed) },
+            verifier: AuthorityKey::of(parsed.public_key()).map_err(|_| CaError::Key)?,
+            validity: validity(&parsed),
+            path_length: basic.value.path_len_constraint,
+            signs_crls: usage.is_none_or(|usage| usage.crl_sign()),
+            constraints: Constraints::default(),
+            restrictions: Vec::new(),
+            usage: Some(Usage::Both),
+        };
+        parsed.extensions().iter().try_for_each(|extension| ca.restrict(extension))?;
+        Ok(ca)
+    }
+
+    fn restrict(&mut self, extension: &X509Extension<'_>) -> Result<(), CaError> {
+        let copy = |id| encode::extension(id, extension.critical, extension.value);
+        let parsed = extension.parsed_extension();
+        if let ParsedExtension::NameConstraints(constraints) = parsed {
+            self.constraints = Constraints::parse(constraints)?;
+            self.restrictions.push(copy(encode::NAME_CONSTRAINTS));
+        } else if let ParsedExtension::ExtendedKeyUsage(usage) = parsed {
+            // OpenSSL and rustls do not accept anyExtendedKeyUsage in place of these.
+            self.usage = match (usage.server_auth, usage.client_auth) {
+                (true, true) => Some(Usage::Both),
+                (true, false) => Some(Usage::Server),
+                (false, true) => Some(Usage::Client),
+                (false, false) => None,
+            };
+            self.restrictions.push(copy(encode::EXTENDED_KEY_USAGE));
+        } else if parsed.error().is_some() || (extension.critical && !is_supported(parsed)) {
+            return Err(CaError::Extension { oid: extension.oid.to_id_string() });
+        }
+        Ok(())
+    }
+
+    /// Verifies that this CA issued a certificate.
+    pub(super) fn verify(&self, der: &[u8]) -> Result<(), CaError> {
+        let parsed = parse(der, CHAIN_BYTES_MAX)?;
+        if parsed.issuer().as_raw() != self.subject {
+            return Err(CaError::Issuer);
+        }
+        let scheme = SignatureScheme::of(&parsed.signature).ok_or(CaError::Algorithm)?;
+        let (content, signature) = (parsed.tbs_certificate.as_ref(), &parsed.signature_value.data);
+        let is_signed = scheme.is_canonical(der, content, signature)
+            && self.verifier.signed(scheme, content, signature);
+        if is_signed { Ok(()) } else { Err(CaError::Issuer) }
+    }
+}
+
+fn parse(der: &[u8], bytes_max: usize) -> Result<X509Certificate<'_>, CaError> {
+    match (der.len() <= bytes_max).then(|| X509Certificate::from_der(der)) {
+        Some(Ok(([], parsed))) => Ok(parsed),
+        _ => Err(CaError::Malformed),
+    }
+}
+
+fn validity(parsed: &X509Certificate<'_>) -> (u64, u64) {
+    let times = [parsed.validity().not_before, parsed.validity().not_after];
+    times.map(|time| u64::try_from(time.timestamp()).unwrap_or(0)).into()
+}
+
+/// Returns the identifier that the certificate states, or computes one if it has none.
+fn subject_key_id(parsed: &X509Certificate<'_>) -> Vec<u8> {
+    for extension in parsed.extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            return id.0.to_vec();
+        }
+    }
+    key_id(&parsed.public_key().subject_public_key.data)
+}
