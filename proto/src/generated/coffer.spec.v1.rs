@@ -75,6 +75,8 @@ pub struct ServiceSpec {
     /// Empty allows any platform.
     #[prost(message, repeated, tag = "26")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
+    #[prost(message, repeated, tag = "27")]
+    pub certificates: ::prost::alloc::vec::Vec<CertificateGrant>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Platform {
@@ -121,6 +123,43 @@ pub struct Grant {
     /// An optional environment variable that also receives the value.
     #[prost(string, tag = "10")]
     pub variable: ::prost::alloc::string::String,
+}
+/// A certificate that tasks receive in /run/secrets/TARGET.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateGrant {
+    #[prost(string, tag = "1")]
+    pub profile: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    /// May contain placeholders. Defaults to the profile's exact names.
+    #[prost(string, repeated, tag = "3")]
+    pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IP addresses, or `node` for the address of the task's node.
+    #[prost(string, repeated, tag = "4")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// 0 server, 1 client, 2 both. This and the lifetime default to the profile's settings.
+    #[prost(uint32, optional, tag = "5")]
+    pub usage: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "6")]
+    pub ttl_secs: ::core::option::Option<u64>,
+    /// 0 P-256, 1 P-384, 2 Ed25519.
+    #[prost(uint32, tag = "7")]
+    pub key_type: u32,
+    /// 0 for one key per service, 1 for one per task.
+    #[prost(uint32, tag = "8")]
+    pub per: u32,
+    /// Defaults to the task's user.
+    #[prost(uint32, optional, tag = "9")]
+    pub uid: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "10")]
+    pub gid: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "11")]
+    pub key_mode: u32,
+    /// A signal to send and a shell command to run after the files change.
+    #[prost(uint32, optional, tag = "12")]
+    pub signal: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "13")]
+    pub exec: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunAs {

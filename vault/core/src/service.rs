@@ -20,6 +20,7 @@ use crate::secret::{Class, Meta};
 use crate::service::task::Claim;
 use crate::template::{Template, TemplateError};
 
+mod certificate;
 mod change;
 mod container;
 mod health;
@@ -38,7 +39,11 @@ mod update;
 mod variable;
 mod word;
 
+pub use certificate::{
+    CERTIFICATES_MAX, CertificateAddress, CertificateGrant, CertificateGrantError, Per,
+};
 pub use change::{ChangeError, needs_root, refuse_endless_job, refuse_stale_pins};
+pub use coffer_pki::workload::{KeyType, Usage};
 pub use container::{
     ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
     Protocol, Reserved, Source, Ulimit, Volume,
@@ -152,6 +157,8 @@ pub enum SpecError {
     #[error(transparent)]
     Grant(#[from] GrantError),
     #[error(transparent)]
+    Certificate(#[from] CertificateGrantError),
+    #[error(transparent)]
     Task(#[from] TaskSpecError),
     #[error(transparent)]
     Image(#[from] ImageError),
@@ -193,6 +200,7 @@ impl ServiceSpec {
             return Err(SpecError::EntriesTooMany { what, count });
         }
         self.task.validate()?;
+        self.validate_certificates()?;
         self.validate_durations()?;
         if self.replicas > REPLICAS_MAX {
             return Err(SpecError::ReplicasTooMany { asked: self.replicas });
@@ -255,12 +263,15 @@ impl ServiceSpec {
     }
 
     /// Returns whether a node can run this kind of task. Commands run on any Coffer node, and
-    /// images need a container engine. A stock engine can only deliver secrets as in-memory files.
+    /// images need a container engine. A stock engine can only deliver secrets as in-memory files,
+    /// and cannot renew certificates.
     pub fn has_runner_on(&self, node: &Node) -> bool {
         match (&self.task.image, &node.engine) {
             (None, engine) => engine.is_none(),
             (Some(_), None) => node.machine.runs_images,
-            (Some(_), Some(_)) => self.task.delivery != Delivery::Strict,
+            (Some(_), Some(_)) => {
+                self.task.delivery != Delivery::Strict && self.task.certificates.is_empty()
+            }
         }
     }
 
@@ -298,9 +309,9 @@ impl TaskSpec {
         self.image.as_ref().is_some_and(|image| image.options.has_tty)
     }
 
-    /// Returns whether the tasks are granted any secret.
+    /// Returns whether the tasks are granted any secret, including a certificate's key.
     pub fn reads_secrets(&self) -> bool {
-        self.grants.iter().any(|grant| grant.class.is_secret())
+        self.grants.iter().any(|grant| grant.class.is_secret()) || !self.certificates.is_empty()
     }
 
     /// Returns the spec's strings that can be large enough to affect its size.
@@ -308,7 +319,8 @@ impl TaskSpec {
         let test = self.health.iter().flat_map(|health| &health.test);
         let image = self.image.iter();
         let image = image.flat_map(|image| image.entrypoint.iter().chain(image.options.texts()));
-        self.command.iter().chain(&self.env).chain(test).chain(image)
+        let exec = self.certificates.iter().flat_map(|grant| &grant.exec);
+        self.command.iter().chain(&self.env).chain(test).chain(image).chain(exec)
     }
 
     /// Estimates the spec's memory usage.
@@ -316,6 +328,7 @@ impl TaskSpec {
         let bytes = self.words().map(|word| word.len().saturating_add(size_of::<String>()));
         let bytes = bytes.fold(size_of::<Self>(), usize::saturating_add);
         let grants = self.grants.iter().map(Grant::memory_bytes);
+        let grants = grants.chain(self.certificates.iter().map(CertificateGrant::memory_bytes));
         grants.fold(u64::try_from(bytes).unwrap_or(u64::MAX), u64::saturating_add)
     }
 

@@ -16,11 +16,11 @@ use coffer_core::service::{
 use coffer_core::time::Timestamp;
 use serde_json::{Value, json};
 
-use crate::container;
 pub use crate::container::{mount, port, ulimit};
 use crate::fields::{omit_empty, unless_0};
 use crate::request_json::{JsonObject, RequestJsonError, bad};
 use crate::service::Service;
+use crate::{certificate, container};
 
 /// Formats nanoseconds since the Unix epoch as Go does.
 fn time(nanos: i64) -> String {
@@ -149,6 +149,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ),
         ("SecretUpdate", own_word(update != SecretUpdate::Live, update.word())),
         ("SecretSignal", task.follow.signal().map(|signal| signal.to_string()).into()),
+        ("Certificates", task.certificates.iter().map(certificate::to_json).collect()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
     let container = omit_empty(own.into_iter().chain(container::fields(&options)).collect());
@@ -369,10 +370,11 @@ const CONTAINER_FIELDS: &[&str] = &[
     "SecretUpdate",
     "SecretSignal",
     "RegistrySecret",
+    "Certificates",
 ];
 
 /// Parses a string field. Returns `None` if it is empty or absent.
-fn parsed<T, E: std::fmt::Display>(
+pub(crate) fn parsed<T, E: std::fmt::Display>(
     given: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
@@ -397,6 +399,7 @@ fn read_task(
             signal: parsed(given, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
             grace_ns: given.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
         },
+        certificates: certificate::read(given, &before.certificates)?,
         follow: read_follow(given, before.follow)?,
         health: read_health(given.object("Healthcheck")?)?,
         delivery: match given.text("Isolation")?.as_str() {

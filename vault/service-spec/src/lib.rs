@@ -4,6 +4,7 @@
 //!
 //! `objects` writes Docker's JSON for secrets, configs and nodes, which the CLI and the daemon share.
 
+mod certificate;
 mod container;
 pub mod docker;
 pub mod fields;

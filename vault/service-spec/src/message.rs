@@ -15,10 +15,10 @@ use coffer_core::time::Timestamp;
 use coffer_proto::{bound, spec};
 use prost::Message;
 
-use crate::container;
 pub use crate::container::{container_from, container_to, port_from_message, port_message};
 pub use crate::message_error::MessageError;
 use crate::message_error::word;
+use crate::{certificate, container};
 
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
 const PROGRESS: [Progress; 3] = [Progress::Running, Progress::Paused, Progress::Done];
@@ -102,6 +102,7 @@ pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
         command: command.clone(),
         env: env.clone(),
         grants: grants.iter().map(grant_to).collect(),
+        certificates: task.certificates.iter().map(certificate::to_message).collect(),
         workdir: workdir.to_owned(),
         user: user.map(|RunAs { uid, gid }| spec::RunAs { uid, gid }),
         hostname: hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
@@ -130,6 +131,7 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let workdir = Some(spec.workdir).filter(|path| !path.is_empty());
     let hostname = Some(spec.hostname).filter(|name| !name.is_empty());
     let grants = spec.grants.into_iter().map(grant_from);
+    let certificates = spec.certificates.into_iter().map(certificate::from_message);
     let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
     Ok(TaskSpec {
         command: spec.command,
@@ -138,6 +140,7 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         user: spec.user.map(|user| RunAs::from_numbers(user.uid, user.gid)).transpose()?,
         hostname: hostname.map(|name| Hostname::parse(&name)).transpose()?,
         grants: grants.collect::<Result<_, _>>()?,
+        certificates: certificates.collect::<Result<_, _>>()?,
         stop: spec.stop.map(stop_from).transpose()?.unwrap_or_default(),
         follow: spec.follow.map(follow_from).transpose()?.unwrap_or_default(),
         health: spec.health.map(health_from),
@@ -218,7 +221,7 @@ fn health_from(health: spec::Health) -> Health {
     }
 }
 
-fn signal(number: u32) -> Result<Signal, MessageError> {
+pub(crate) fn signal(number: u32) -> Result<Signal, MessageError> {
     Signal::from_number(number).map_err(|_| MessageError::Range { field: "a signal" })
 }
 

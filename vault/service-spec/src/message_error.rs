@@ -4,7 +4,9 @@ use coffer_core::id::IdError;
 use coffer_core::labels::LabelsError;
 use coffer_core::name::{NameError, TargetError, VariableNameError};
 use coffer_core::secret::VersionLabelError;
-use coffer_core::service::{ImageError, PlacementError, TaskSpecError, Word};
+use coffer_core::service::{
+    CertificateGrantError, ImageError, PlacementError, TaskSpecError, Word,
+};
 use coffer_proto::bound::BoundError;
 
 /// An error from decoding a service spec message.
@@ -26,6 +28,8 @@ pub enum MessageError {
     Labels(#[from] LabelsError),
     #[error(transparent)]
     Task(#[from] TaskSpecError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateGrantError),
     #[error(transparent)]
     Image(#[from] ImageError),
     #[error(transparent)]

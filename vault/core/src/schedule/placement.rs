@@ -81,6 +81,7 @@ enum Obstacle {
     Port,
     Full,
     NoEngine,
+    NoCertificates,
     SilentEngine,
 }
 
@@ -93,7 +94,8 @@ impl Obstacle {
             | Self::Unsuitable
             | Self::Platform
             | Self::Unconfirmed
-            | Self::NoEngine => false,
+            | Self::NoEngine
+            | Self::NoCertificates => false,
         }
     }
 
@@ -108,6 +110,9 @@ impl Obstacle {
             Self::Resources => format!("insufficient resources on {nodes}"),
             Self::Port => format!("host-mode port already in use on {nodes}"),
             Self::Full => format!("max replicas per node limit exceed on {nodes}"),
+            Self::NoCertificates => {
+                format!("certificates need cofferd, but only Docker Engine runs on {nodes}")
+            }
             Self::NoEngine => {
                 format!("no engine for images on {nodes}: set COFFERD_RUNNER=docker for cofferd")
             }
@@ -144,6 +149,11 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
                 Some(Shortage::Port) => Obstacle::Port,
                 Some(Shortage::Engine) => Obstacle::SilentEngine,
             },
+            NodeEligibility::Unsuitable
+                if node.engine.is_some() && !service.spec.task.certificates.is_empty() =>
+            {
+                Obstacle::NoCertificates
+            }
             NodeEligibility::Unsuitable if !service.spec.has_runner_on(node) => Obstacle::NoEngine,
             NodeEligibility::Unsuitable
                 if service.spec.placement.admits(node) && !service.spec.trusts(node) =>

@@ -10,7 +10,9 @@ use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::task::{ContainerStatus, TaskStatus};
 use crate::service::tests::{grant, granting, image, spec, with};
-use crate::service::{Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec};
+use crate::service::{
+    Attachment, CertificateGrant, Mode, Placement, Platform, Port, Protocol, Service, ServiceSpec,
+};
 use crate::state::State;
 use crate::state::command::{
     Action, ClusterAction, ManagerDescription, NodeAction, NodeUpdate, Outcome, ServiceAction,
@@ -227,6 +229,21 @@ fn images_run_only_on_nodes_with_an_engine() {
     bench.settle(0);
     let [task] = bench.live()[..] else { panic!("expected exactly one task") };
     assert_eq!(bench.state.tasks().get(task).unwrap().node, id);
+}
+
+#[test]
+fn certificates_keep_tasks_off_stock_engines() {
+    let mut bench = Bench::with(1, image());
+    let first = Node::clone(bench.state.nodes().next().unwrap());
+    let (id, pins, level) = (node_id(1), vec![KeyPin([2; 32])], Level::known());
+    let engine = Some(crate::node::Engine { request: vec![1] });
+    let worker = Node { id, pins, role: Role::Worker, level, engine, ..first };
+    bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
+    let mut service = Service::clone(bench.state.services().iter().next().unwrap());
+    assert_eq!(obstacle(&bench.state, &service), None);
+    service.spec = with(image(), |task| task.certificates = vec![CertificateGrant::new("web")]);
+    let why = obstacle(&bench.state, &service).unwrap();
+    assert!(why.contains("need cofferd, but only Docker Engine runs on 1 node"), "{why}");
 }
 
 #[test]

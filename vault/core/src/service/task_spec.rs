@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use super::certificate::CertificateGrant;
 use super::container::Limits;
 use super::health::Health;
 use super::image::Image;
@@ -163,6 +164,7 @@ pub struct TaskSpec {
     /// The task's hostname. Defaults to the node's hostname.
     pub hostname: Option<Hostname>,
     pub grants: Vec<Grant>,
+    pub certificates: Vec<CertificateGrant>,
     pub stop: Stop,
     pub follow: Follow,
     /// `None` if the task has no health check.

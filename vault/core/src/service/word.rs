@@ -1,7 +1,8 @@
 //! Keywords for the enum values in a spec. They match Docker's wherever Docker has one.
 
 use super::{
-    Delivery, FailureAction, Mode, Network, Order, Protocol, RestartCondition, SecretUpdate,
+    Delivery, FailureAction, KeyType, Mode, Network, Order, Per, Protocol, RestartCondition,
+    SecretUpdate, Usage,
 };
 
 /// An enum whose variants each have a keyword.
@@ -49,6 +50,9 @@ words!(Delivery: Shared "shared", Strict "strict", Memory "memory");
 words!(SecretUpdate: Live "live", Restart "restart", Pinned "pinned");
 words!(Network: Runner "default", Host "host", None "none");
 words!(Protocol: Tcp "tcp", Udp "udp", Sctp "sctp");
+words!(Per: Service "service", Task "task");
+words!(Usage: Server "server", Client "client", Both "both");
+words!(KeyType: P256 "p256", P384 "p384", Ed25519 "ed25519");
 
 impl Network {
     /// Returns the built-in engine network with this name.
@@ -79,6 +83,9 @@ mod tests {
         assert_round_trips::<SecretUpdate>();
         assert_round_trips::<Network>();
         assert_round_trips::<Protocol>();
+        assert_round_trips::<Per>();
+        assert!(Usage::ALL.iter().all(|(usage, word)| usage.as_str() == *word));
+        assert!(KeyType::ALL.iter().all(|(key, word)| key.as_str() == *word));
         assert_eq!((RestartCondition::OnFailure.word(), Protocol::Udp.number()), ("on-failure", 1));
     }
 }

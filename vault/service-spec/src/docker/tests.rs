@@ -2,8 +2,9 @@
 
 use coffer_core::id::ObjectId;
 use coffer_core::service::{
-    Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
-    Protocol, Reserved, Source, Ulimit, Volume,
+    Attachment, CertificateAddress, CertificateGrant, ContainerOptions, DnsConfig, KeyType, Limits,
+    LogDriver, Mount, Network, Per, Port, Privileges, Protocol, Reserved, Source, Ulimit, Usage,
+    Volume,
 };
 
 use super::*;
@@ -54,6 +55,24 @@ fn options() -> ContainerOptions {
     }
 }
 
+fn certificate() -> CertificateGrant {
+    CertificateGrant {
+        profile: "shop".to_owned(),
+        target: "tls".to_owned(),
+        dns: texts("{{.Task.Slot}}.example"),
+        addresses: ["node", "::1"].map(|text| CertificateAddress::parse(text).unwrap()).into(),
+        usage: Some(Usage::Server),
+        ttl_secs: Some(3_600),
+        key_type: KeyType::P384,
+        per: Per::Task,
+        uid: Some(0),
+        gid: Some(7),
+        key_mode: 0o440,
+        signal: Some(Signal::TERM),
+        exec: Some("reload".to_owned()),
+    }
+}
+
 /// Returns a spec with every field set, including Coffer's extensions.
 fn whole() -> ServiceSpec {
     let id = ObjectId::from_entropy([1; 17]).to_string();
@@ -76,6 +95,7 @@ fn whole() -> ServiceSpec {
         health: Some(Health { retries: 7, start_period_ns: 9, ..Health::of(texts("true")) }),
         delivery: Delivery::Memory,
         forced: 2,
+        certificates: vec![certificate(), CertificateGrant::new("web")],
         ..TaskSpec::default()
     };
     let (image, user) = ("busybox:latest".to_owned(), "app".to_owned());
@@ -117,7 +137,7 @@ fn reread(shown: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, St
 /// Strips Coffer's extensions, as a client that only knows Docker's fields would.
 fn without_extensions(mut shown: Value) -> Value {
     let container = shown["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
-    for name in ["SecretSignal", "RegistrySecret", "Isolation"] {
+    for name in ["SecretSignal", "RegistrySecret", "Isolation", "Certificates"] {
         container.remove(name).unwrap_or_else(|| panic!("{name} is missing from the JSON"));
     }
     let secret = container["Secrets"][0].as_object_mut().unwrap();
@@ -131,6 +151,10 @@ fn spec_round_trips_through_docker_json() {
     let whole = whole();
     let shown = spec(&whole);
     assert_eq!(reread(&shown, Some(&whole)), Ok(whole.clone()), "{shown}");
+    assert_eq!(reread(&shown, None).unwrap().task.certificates, whole.task.certificates);
+    let mut emptied = shown.clone();
+    emptied["TaskTemplate"]["ContainerSpec"]["Certificates"] = json!([]);
+    assert_eq!(reread(&emptied, Some(&whole)).unwrap().task.certificates, []);
     let plain = without_extensions(shown);
     assert_eq!(
         reread(&plain, Some(&whole)),

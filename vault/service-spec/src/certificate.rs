@@ -1,0 +1,129 @@
+//! Converts certificate grants to and from messages and Docker's JSON.
+
+use coffer_core::service::{
+    CertificateAddress, CertificateGrant, KeyType, Per, Signal, Usage, Word,
+};
+use coffer_proto::spec;
+use serde_json::Value;
+
+use crate::fields::omit_empty;
+use crate::message_error::{MessageError, word};
+use crate::request_json::{JsonObject, RequestJsonError, bad};
+
+const FIELDS: &[&str] = &[
+    "Profile",
+    "Target",
+    "DNS",
+    "IP",
+    "Use",
+    "TTLSeconds",
+    "Key",
+    "Per",
+    "UID",
+    "GID",
+    "Mode",
+    "Signal",
+    "Exec",
+];
+
+pub(crate) fn to_message(grant: &CertificateGrant) -> spec::CertificateGrant {
+    spec::CertificateGrant {
+        profile: grant.profile.clone(),
+        target: grant.target.clone(),
+        dns: grant.dns.clone(),
+        addresses: grant.addresses.iter().map(ToString::to_string).collect(),
+        usage: grant.usage.map(Word::number),
+        ttl_secs: grant.ttl_secs,
+        key_type: grant.key_type.number(),
+        per: grant.per.number(),
+        uid: grant.uid,
+        gid: grant.gid,
+        key_mode: grant.key_mode,
+        signal: grant.signal.map(|signal| signal.number().into()),
+        exec: grant.exec.clone(),
+    }
+}
+
+pub(crate) fn from_message(
+    grant: spec::CertificateGrant,
+) -> Result<CertificateGrant, MessageError> {
+    let addresses = grant.addresses.iter().map(|text| CertificateAddress::parse(text));
+    Ok(CertificateGrant {
+        profile: grant.profile,
+        target: grant.target,
+        dns: grant.dns,
+        addresses: addresses.collect::<Result<_, _>>()?,
+        usage: grant.usage.map(|number| word("a certificate's use", number)).transpose()?,
+        ttl_secs: grant.ttl_secs,
+        key_type: word("a certificate's key type", grant.key_type)?,
+        per: word("a certificate's scope", grant.per)?,
+        uid: grant.uid,
+        gid: grant.gid,
+        key_mode: grant.key_mode,
+        signal: grant.signal.map(crate::message::signal).transpose()?,
+        exec: grant.exec,
+    })
+}
+
+pub(crate) fn to_json(grant: &CertificateGrant) -> Value {
+    omit_empty(vec![
+        ("Profile", grant.profile.as_str().into()),
+        ("Target", grant.target.as_str().into()),
+        ("DNS", grant.dns.clone().into()),
+        ("IP", grant.addresses.iter().map(ToString::to_string).collect()),
+        ("Use", grant.usage.map(Word::word).into()),
+        ("TTLSeconds", grant.ttl_secs.into()),
+        ("Key", grant.key_type.word().into()),
+        ("Per", grant.per.word().into()),
+        ("UID", grant.uid.map(|id| id.to_string()).into()),
+        ("GID", grant.gid.map(|id| id.to_string()).into()),
+        ("Mode", grant.key_mode.into()),
+        ("Signal", grant.signal.map(|signal| signal.to_string()).into()),
+        ("Exec", grant.exec.clone().into()),
+    ])
+}
+
+/// Parses a container spec's certificates. If the field is absent, the service keeps those that it
+/// had `before`.
+pub(crate) fn read(
+    container: JsonObject<'_>,
+    before: &[CertificateGrant],
+) -> Result<Vec<CertificateGrant>, RequestJsonError> {
+    if !container.has("Certificates") {
+        return Ok(before.to_vec());
+    }
+    container.objects("Certificates")?.into_iter().map(from_json).collect()
+}
+
+fn from_json(given: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
+    given.only(FIELDS)?;
+    let default = CertificateGrant::new(&given.text("Target")?);
+    let addresses = given.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
+    let mode = given.number("Mode")?.map(u32::try_from).transpose();
+    let profile = field(given, "Profile", |text| Some(text.to_ascii_lowercase()))?;
+    Ok(CertificateGrant {
+        profile: profile.unwrap_or(default.profile),
+        target: default.target,
+        dns: given.texts("DNS")?,
+        addresses: addresses.collect::<Result<_, _>>().map_err(bad)?,
+        usage: field(given, "Use", Usage::parse)?,
+        ttl_secs: given.number("TTLSeconds")?,
+        key_type: field(given, "Key", KeyType::parse)?.unwrap_or_default(),
+        per: field(given, "Per", Per::parse_word)?.unwrap_or_default(),
+        uid: field(given, "UID", |text| text.parse().ok())?,
+        gid: field(given, "GID", |text| text.parse().ok())?,
+        key_mode: mode.map_err(|_| bad("invalid file mode"))?.unwrap_or(default.key_mode),
+        signal: field(given, "Signal", |text| Signal::parse(text).ok())?,
+        exec: field(given, "Exec", |text| Some(text.to_owned()))?,
+    })
+}
+
+fn field<T>(
+    given: JsonObject<'_>,
+    name: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, RequestJsonError> {
+    crate::docker::parsed(given, name, |text| {
+        parse(text).ok_or_else(|| format!("invalid {name} in Certificates"))
+    })
+}
