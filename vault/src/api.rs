@@ -18,6 +18,7 @@ mod node_connection;
 mod node_port;
 mod node_port_slots;
 pub(crate) mod operator;
+mod public;
 mod quota;
 mod read_consistency;
 pub(crate) mod remote;

@@ -18,18 +18,20 @@ use coffer_manager::client_certificates::ApiPort;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_pki::login::certificate_pem;
+use futures_util::FutureExt as _;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use serde_json::json;
 use tokio::io::{AsyncWriteExt as _, copy, split};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::listener::{Connection, Proof, RemotePeer, Servers};
+use super::public::{PublicServer, Transport};
 use crate::node::Daemon;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
@@ -44,9 +46,14 @@ const CONNECTIONS: Share = Share { total: 256, each: 128 };
 /// The limit on connections that have not authenticated or logged in yet. They are counted by
 /// source address.
 const HANDSHAKES: Share = Share { total: 256, each: 256 };
+/// The limit on connections without a client certificate, counted by source address. It is separate
+/// so that a fleet of ACME clients and people who are logging in do not evict each other.
+const PUBLIC: Share = Share { total: 512, each: 256 };
+/// The first byte of a TLS connection. No HTTP request starts with it.
+const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
-const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + 64;
+const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + PUBLIC.total + 64;
 /// The handshake timeout, as on the node port. An unauthenticated caller then gets the same time to
 /// log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
@@ -91,6 +98,15 @@ struct RemoteServer {
     present: watch::Sender<Option<Arc<ClientTrust>>>,
     slots: Arc<ConnectionSlots>,
     servers: Servers,
+    public: PublicServer,
+    public_slots: Arc<ConnectionSlots>,
+}
+
+/// A connection after its handshake.
+enum Arrival {
+    Plain(TcpStream),
+    Anonymous(Box<TlsStream<TcpStream>>),
+    WithKey(Box<TlsStream<TcpStream>>, RemoteCaller),
 }
 
 /// A guard that stops the server on drop.
@@ -125,6 +141,8 @@ impl Remote {
             present: watch::Sender::new(None),
             slots: ConnectionSlots::new(CONNECTIONS),
             servers,
+            public: PublicServer::new(daemon),
+            public_slots: ConnectionSlots::new(PUBLIC),
         };
         RemoteServerGuard(daemon.callers.spawn(self.serve(Arc::new(server))).abort_handle())
     }
@@ -205,12 +223,32 @@ impl RemoteServer {
         mut slot: ConnectionSlot,
         _open: OwnedSemaphorePermit,
     ) {
-        let Ok(Some((stream, mut visitor))) =
-            slot.run_while_held(self.handshake(stream, from)).await
-        else {
-            tracing::debug!(%from, "an --api-addr client failed to authenticate");
+        let Ok(Some(arrival)) = slot.run_while_held(self.handshake(stream, from)).await else {
+            tracing::debug!(%from, "a handshake on the API port failed");
             return;
         };
+        let serving = match arrival {
+            Arrival::WithKey(stream, visitor) => {
+                return self.serve_caller(*stream, visitor, from, slot).await;
+            }
+            Arrival::Anonymous(stream) => {
+                self.public.serve(stream, Transport::Tls, from.ip()).boxed()
+            }
+            Arrival::Plain(stream) => {
+                self.public.serve(stream, Transport::Plain, from.ip()).boxed()
+            }
+        };
+        slot = self.public_slots.take(from.ip());
+        slot.run_while_held(serving).await.ok();
+    }
+
+    async fn serve_caller(
+        &self,
+        stream: TlsStream<TcpStream>,
+        mut visitor: RemoteCaller,
+        from: SocketAddr,
+        mut slot: ConnectionSlot,
+    ) {
         let (proof, key) = visitor.proof(from);
         let unknown = match &visitor {
             RemoteCaller::Stranger(key) => {
@@ -228,20 +266,23 @@ impl RemoteServer {
         }
     }
 
-    async fn handshake(
-        &self,
-        stream: TcpStream,
-        from: SocketAddr,
-    ) -> Option<(TlsStream<TcpStream>, RemoteCaller)> {
+    async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<Arrival> {
         set_socket_keepalive(&stream, true)
             .and_then(|()| set_tcp_keepidle(&stream, KEEPALIVE_IDLE))
             .and_then(|()| set_tcp_keepintvl(&stream, KEEPALIVE_IDLE / 3))
             .ok()?;
         stream.set_nodelay(true).ok()?;
-        let stream = timeout(HANDSHAKE_DEADLINE, self.acceptor.accept(stream)).await.ok()?.ok()?;
-        let shown = stream.get_ref().1.peer_certificates()?;
+        let (deadline, mut first) = (Instant::now() + HANDSHAKE_DEADLINE, [0]);
+        timeout_at(deadline, stream.peek(&mut first)).await.ok()?.ok()?;
+        if first != [TLS_HANDSHAKE_RECORD] {
+            return Some(Arrival::Plain(stream));
+        }
+        let stream = Box::new(timeout_at(deadline, self.acceptor.accept(stream)).await.ok()?.ok()?);
+        let Some(shown) = stream.get_ref().1.peer_certificates() else {
+            return Some(Arrival::Anonymous(stream));
+        };
         let visitor = RemoteCaller::of(shown, from, &self.daemon, self.present.subscribe()).await?;
-        Some((stream, visitor))
+        Some(Arrival::WithKey(stream, visitor))
     }
 }
 
@@ -298,8 +339,6 @@ async fn relay(
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-
-    use futures_util::FutureExt as _;
 
     use super::*;
 

@@ -235,6 +235,7 @@ pub fn api_server_config(certificates: Arc<dyn ResolvesServerCert>) -> Arc<Serve
     // A resumed session would skip the proof of key possession.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
+    // The first match wins, so only gRPC clients, which offer nothing else, get HTTP/2.
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
     Arc::new(config)
 }

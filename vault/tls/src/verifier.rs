@@ -211,6 +211,11 @@ impl ClientCertVerifier for KeyOnlyVerifier {
 pub(super) struct AnyKey;
 
 impl ClientCertVerifier for AnyKey {
+    /// Admits clients without a certificate, which can only reach the public paths.
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
     /// Sends no hints, because Docker's client would then only present a certificate from one of
     /// the listed CAs.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -1,0 +1,186 @@
+//! Serves HTTP/1.1 to clients of the API port that present no certificate. Anyone who can reach the
+//! port can call these routes, so the size and duration of each request are limited here, before a
+//! handler runs.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST};
+use axum::http::uri::Authority;
+use axum::http::{HeaderValue, Request, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, timeout};
+use tower::ServiceExt as _;
+
+use crate::node::Daemon;
+
+/// The size limit for a request's line and headers.
+const HEADER_BYTES_MAX: usize = 16 << 10;
+/// The size limit for a request's body. The largest is an ACME request with an encoded CSR.
+const BODY_BYTES_MAX: usize = 64 << 10;
+/// How long to wait for the next request's headers, and then for its body. ACME clients keep their
+/// connection open while they generate a key.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// The age after which a connection's next response is its last.
+const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// The age at which a connection is closed even if the client has not read its response.
+const LIFETIME: Duration = Duration::from_mins(2);
+
+/// The sender of a request. Handlers extract it as `Extension<PublicClient>`.
+#[derive(Clone, Debug)]
+pub(super) struct PublicClient {
+    pub address: IpAddr,
+    /// The origin that the client used, as `https://NAME[:PORT]`. It is `None` unless `NAME` is one
+    /// of the API port's names. Any port is accepted, because a load balancer may change it.
+    pub origin: Option<String>,
+}
+
+/// The way that a client connected.
+#[derive(Clone, Copy)]
+pub(super) enum Transport {
+    Tls,
+    Plain,
+}
+
+/// The server for clients without a certificate.
+pub(super) struct PublicServer {
+    daemon: Arc<Daemon>,
+    over_tls: Router,
+    plain: Router,
+}
+
+impl PublicServer {
+    pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
+        let plain = Router::new();
+        let over_tls = plain.clone();
+        let needs_login = async || {
+            let message = "this request requires a client certificate: run 'coffer login'";
+            refusal(StatusCode::UNAUTHORIZED, message)
+        };
+        let needs_tls =
+            async || refusal(StatusCode::BAD_REQUEST, "this request requires TLS: use https://");
+        Self {
+            daemon: Arc::clone(daemon),
+            over_tls: over_tls.fallback(needs_login),
+            plain: plain.fallback(needs_tls),
+        }
+    }
+
+    /// Serves one connection, within the CPU share of its source address.
+    pub(super) async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        transport: Transport,
+        address: IpAddr,
+    ) {
+        let start = Instant::now();
+        let service = service_fn(|request| async move {
+            let mut response = self.respond(request, transport, address.to_canonical()).await;
+            if start.elapsed() >= KEEP_ALIVE {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        });
+        let serving = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .half_close(true)
+            .header_read_timeout(READ_TIMEOUT)
+            .max_buf_size(HEADER_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service);
+        let serving = self.daemon.paces.of(address.into()).run(serving);
+        if let Ok(Err(error)) = timeout(LIFETIME, serving).await {
+            tracing::debug!(%address, %error, "a connection without a certificate failed");
+        }
+    }
+
+    async fn respond(
+        &self,
+        request: Request<Incoming>,
+        transport: Transport,
+        address: IpAddr,
+    ) -> Response {
+        let (mut head, body) = request.into_parts();
+        let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
+        else {
+            return refusal(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time");
+        };
+        let Ok(body) = body else {
+            let message = format!("expected a request body of at most {BODY_BYTES_MAX} bytes");
+            return refusal(StatusCode::PAYLOAD_TOO_LARGE, &message);
+        };
+        let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+        let origin = host.and_then(|host| parse_origin(host, &self.names()?));
+        head.extensions.insert(PublicClient { address, origin });
+        let router = match transport {
+            Transport::Tls => self.over_tls.clone(),
+            Transport::Plain => self.plain.clone(),
+        };
+        let Ok(response) = router.oneshot(Request::from_parts(head, Body::from(body))).await;
+        response
+    }
+
+    fn names(&self) -> Option<Vec<String>> {
+        let (manager, port) = (self.daemon.manager().ok()?, self.daemon.meters().clients.port()?);
+        manager
+            .consensus()
+            .with_state(|state| Some(port.names(&state.node(manager.node_id())?.addr)))
+    }
+}
+
+/// Converts a `Host` header to an origin, if its host is one of `names`.
+fn parse_origin(header: &str, names: &[String]) -> Option<String> {
+    let authority: Authority = header.parse().ok()?;
+    let host = authority.host();
+    let port = authority.port_u16().map_or_else(String::new, |port| format!(":{port}"));
+    let is_known = |name: &String| {
+        host.eq_ignore_ascii_case(&if name.contains(':') {
+            format!("[{name}]")
+        } else {
+            name.clone()
+        })
+    };
+    // The comparison rejects a user name or an invalid port, both of which `Authority` allows.
+    (names.iter().any(is_known) && header == format!("{host}{port}"))
+        .then(|| format!("https://{header}"))
+}
+
+/// Builds an error response in Docker's format, which also closes the connection.
+fn refusal(status: StatusCode, message: &str) -> Response {
+    let headers = [(CONTENT_TYPE, "application/json"), (CONNECTION, "close")];
+    (status, headers, json!({ "message": message }).to_string()).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origin_must_name_this_port() {
+        let names = ["vault.example", "10.0.0.1", "fd00::1"].map(String::from);
+        for host in ["vault.example", "Vault.Example:443", "10.0.0.1:2376", "[fd00::1]:2376"] {
+            assert_eq!(parse_origin(host, &names), Some(format!("https://{host}")));
+        }
+        for host in [
+            "",
+            "evil.example",
+            "vault.example.evil",
+            "evil@vault.example",
+            "vault.example:1@evil",
+            "vault.example:x",
+            "vault.example/x",
+            "[10.0.0.1]",
+        ] {
+            assert_eq!(parse_origin(host, &names), None, "{host}");
+        }
+    }
+}
