@@ -5,6 +5,7 @@ mod amount;
 mod audit;
 mod backup;
 mod ca;
+pub(crate) mod cert;
 mod container;
 mod container_values;
 mod duration;
@@ -101,6 +102,9 @@ pub(crate) enum Command {
     /// Manage configs (non-sensitive values)
     #[command(subcommand)]
     Config(ValueCommand),
+    /// Manage TLS certificates for services and other programs
+    #[command(subcommand, after_help = cert::GUIDE)]
+    Cert(cert::CertCommand),
     /// Import secrets from files, Docker Swarm, Vault or OpenBao
     #[command(subcommand)]
     Import(ImportCommand),

@@ -21,6 +21,7 @@ mod streams;
 mod tokens;
 mod trust;
 mod waiting;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::error::Error as _;

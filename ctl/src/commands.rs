@@ -4,6 +4,7 @@ mod access;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod ca;
+mod cert;
 mod completion;
 mod context;
 pub(crate) mod converge;
@@ -59,6 +60,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Access(command) => Box::pin(access::run(choice, command)).await,
         Command::Session(command) => Box::pin(login_command(choice, command)).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
+        Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
         Command::Status { controllers, format } => {

@@ -22,17 +22,21 @@ pub(crate) enum Kind {
     Node,
     Stack,
     Volume,
+    Cert,
+    CertProfile,
 }
 
 /// Maps the start of an argument's placeholder in the usage text, such as `SECRET`, to the kind of
 /// object that it names.
-const KINDS: [(&str, Kind); 6] = [
+const KINDS: [(&str, Kind); 8] = [
     ("SECRET", Kind::Secret),
     ("CONFIG", Kind::Config),
     ("SERVICE", Kind::Service),
     ("NODE", Kind::Node),
     ("STACK", Kind::Stack),
     ("VOLUME", Kind::Volume),
+    ("SERIAL", Kind::Cert),
+    ("PROFILE", Kind::CertProfile),
 ];
 
 /// Returns the completions for the words after the program name. The last word is incomplete and

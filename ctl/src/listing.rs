@@ -24,6 +24,11 @@ pub(crate) struct Column {
 }
 
 impl Column {
+    /// Allows the first column to be truncated, if commands accept a prefix of its cells.
+    pub(crate) const fn abbreviated(self) -> Self {
+        Self { is_abbreviated: true, ..self }
+    }
+
     /// Allows the column to be omitted to fit a narrow terminal. The rightmost is omitted first.
     pub(crate) const fn optional(self) -> Self {
         Self { is_optional: true, ..self }
@@ -32,7 +37,7 @@ impl Column {
 
 /// The ID column for objects that can be referred to by an ID prefix, so their IDs are safe to
 /// truncate.
-pub(crate) const ID_COLUMN: Column = Column { is_abbreviated: true, ..shown("ID", "ID") };
+pub(crate) const ID_COLUMN: Column = shown("ID", "ID").abbreviated();
 
 /// Creates a column that appears in the default table.
 pub(crate) const fn shown(field: &'static str, header: &'static str) -> Column {

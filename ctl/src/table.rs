@@ -150,12 +150,11 @@ fn tone(header: &str, cell: &str) -> Tone {
 fn state_tone(state: &str) -> Tone {
     match state {
         "ready" | "active" | "leader" | "reachable" | "running" | "complete" | "approved"
-        | "created" => Tone::Good,
-        "pause" | "drain" | "pending" | "preparing" | "starting" | "unknown" | "suspended" => {
-            Tone::Warning
-        }
+        | "created" | "valid" | "loaded" => Tone::Good,
+        "pause" | "drain" | "pending" | "preparing" | "starting" | "unknown" | "suspended"
+        | "overdue" => Tone::Warning,
         "down" | "unreachable" | "failed" | "rejected" | "orphaned" | "refused" | "denied"
-        | "expired" => Tone::Bad,
+        | "expired" | "revoked" => Tone::Bad,
         _ => Tone::Plain,
     }
 }

@@ -5,7 +5,7 @@ use clap::Command;
 use crate::page::wrap;
 
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Vault", &["secret", "config", "volume", "exec", "run", "import", "export"]),
+    ("Vault", &["secret", "config", "cert", "volume", "exec", "run", "import", "export"]),
     ("Access", &["access", "audit", "login", "logout", "whoami", "can-i", "context"]),
     ("Cluster", &["status", "swarm", "node", "backup", "events", "doctor"]),
     ("Service", &["service", "stack"]),

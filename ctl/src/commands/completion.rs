@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coffer_core::secret::Class;
+use coffer_proto::v1::ListCertsRequest;
 use tokio::time::timeout;
 
 use crate::args::{self, Shell};
@@ -76,6 +77,13 @@ async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
             let mut services = client.list_services().await?;
             services.retain(|service| service.spec.is_volume() == (kind == Kind::Volume));
             Ok(services.into_iter().map(|service| service.spec.name.to_string()).collect())
+        }
+        Kind::Cert => {
+            let certs = client.list_certs(&ListCertsRequest::default()).await?;
+            Ok(certs.into_iter().map(|cert| cert.serial).collect())
+        }
+        Kind::CertProfile => {
+            Ok(client.cert_profiles().await?.into_iter().map(|profile| profile.name).collect())
         }
         Kind::Stack => {
             let services = client.list_services().await?;

@@ -13,6 +13,7 @@ use coffer_service_spec::message::container_from;
 
 use crate::args::TaskListArgs;
 use crate::client::{CallError, Client, Labels, RejectionKind, TaskExt as _};
+use crate::commands::cert::add_certificate_errors;
 use crate::commands::service::{SHORT_COMMAND, command_line, quoted, short_id};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
@@ -35,7 +36,7 @@ const COLUMNS: &[Column] = &[
 /// The display width of a truncated error, excluding quotes.
 const SHORT_ERROR: usize = 30;
 
-/// The display width of a startup error, which needs more room to be useful.
+/// The display width of a startup or certificate error, which needs more room to be useful.
 const SHORT_REASON: usize = 80;
 
 /// The prefix of startup errors. It is stripped because the task's state says the same.
@@ -113,7 +114,11 @@ async fn resolve_nodes(
 
 async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>, CallError> {
     let mut tasks = client.tasks(reference).await?;
-    let waiting = waiting(&client.inspect_service(reference).await?, &tasks);
+    let service = client.inspect_service(reference).await?;
+    if !service.spec.task.certificates.is_empty() {
+        add_certificate_errors(client, reference, &mut tasks).await?;
+    }
+    let waiting = waiting(&service, &tasks);
     tasks.extend(waiting);
     Ok(tasks)
 }
@@ -191,7 +196,8 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
     // Never truncate a pending task's reason, since it tells the user what to fix.
     let is_waiting = task.current() == TaskState::Pending;
-    let most = if task.current() == TaskState::Rejected { SHORT_REASON } else { SHORT_ERROR };
+    let needs_room = matches!(task.current(), TaskState::Rejected | TaskState::Running);
+    let most = if needs_room { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
     let error = if is_waiting { error.to_owned() } else { cut(error, most) };
     let state = match task.status_at {

@@ -1,0 +1,186 @@
+//! Arguments for `coffer cert`.
+
+mod authority;
+mod profile;
+
+use std::path::PathBuf;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use coffer_pki::workload::{KeyType, Reason};
+
+use super::{FilterArgs, JsonArgs, ListArgs, parse_duration};
+pub(crate) use authority::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs};
+pub(crate) use profile::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
+
+pub(super) const GUIDE: &str = "Give a service a certificate that renews itself, in /run/secrets/web:\n  \
+    coffer service create --name web --cert web nginx:1.27\n\n\
+    Issue one by hand:\n  \
+    coffer cert profile create shop --dns .shop.example\n  \
+    coffer cert issue --profile shop -o tls www.shop.example\n\n\
+    Nodes have a separate CA; see 'coffer swarm ca'.";
+
+const USAGES: [&str; 3] = ["server", "client", "both"];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Generate a key and get a certificate for it
+    #[command(
+        after_help = "Writes cert.pem, key.pem, both.pem and ca.pem. The key never leaves this machine.\n\
+        The certificate is not renewed automatically.\n\nExamples:\n  \
+        coffer cert issue -o tls --service web\n  \
+        coffer cert issue -o tls --profile shop --ttl 30d www.shop.example 10.0.0.5"
+    )]
+    Issue(IssueArgs),
+    /// Sign a certificate request (CSR)
+    #[command(
+        after_help = "Prints the certificate and its chain. Without NAME, the names in the request are used.\n\n\
+        Example:\n  coffer cert sign --profile shop www.csr > www.pem"
+    )]
+    Sign {
+        /// File with the request as PEM or DER, or - for standard input
+        #[arg(value_name = "CSR")]
+        file: PathBuf,
+        #[command(flatten)]
+        request: CertRequestArgs,
+        #[command(flatten)]
+        format: JsonArgs,
+    },
+    /// List certificates, in order of expiry
+    #[command(visible_alias = "list")]
+    #[command(
+        after_help = "Examples:\n  coffer cert ls\n  coffer cert ls --all --filter name=www.shop.example"
+    )]
+    #[command(mut_arg("quiet", |arg| arg.help("Only display serial numbers")))]
+    #[command(mut_arg("format", |arg| arg.help(format_help("{{.Serial}}: {{.Names}}"))))]
+    Ls {
+        /// Include replaced, revoked and expired certificates
+        #[arg(short, long)]
+        all: bool,
+        #[command(flatten)]
+        list: ListArgs,
+        #[command(flatten)]
+        filter: FilterArgs,
+    },
+    /// Show the details of certificates
+    #[command(after_help = "Example:\n  coffer cert inspect 5f3a9c")]
+    Inspect {
+        /// Format output: 'json', or a template such as '{{.ExpiresAt}}'
+        #[arg(short, long)]
+        format: Option<String>,
+        /// Serial number, or a unique prefix of one
+        #[arg(value_name = "SERIAL", required = true)]
+        serials: Vec<String>,
+    },
+    /// Revoke certificates
+    #[command(
+        after_help = "A task that holds the certificate gets a new one at once. Only programs that check\n\
+        the revocation lists ('coffer cert roots --crl') reject the old one.\n\n\
+        Example:\n  coffer cert revoke --reason key-compromise 5f3a9c"
+    )]
+    Revoke {
+        /// Reason to publish in the revocation list
+        #[arg(long, default_value = "unspecified", value_parser = Reason::ALL.map(Reason::as_str))]
+        reason: String,
+        /// Do not ask for confirmation on a terminal
+        #[arg(short, long)]
+        yes: bool,
+        /// Serial number, or a unique prefix of one
+        #[arg(value_name = "SERIAL", required = true)]
+        serials: Vec<String>,
+    },
+    /// Print the root certificates that clients should trust
+    #[command(
+        after_help = "Examples:\n  coffer cert roots > ca.pem\n  coffer cert roots --crl > crl.pem"
+    )]
+    Roots {
+        /// Print the revocation lists instead
+        #[arg(long)]
+        crl: bool,
+        #[command(flatten)]
+        format: JsonArgs,
+    },
+    /// Renew the certificates of a service or volume now
+    #[command(after_help = "Example:\n  coffer cert renew web")]
+    Renew {
+        /// Exit immediately instead of waiting for the tasks to switch
+        #[arg(short, long)]
+        detach: bool,
+        #[arg(value_name = "SERVICE")]
+        service: String,
+    },
+    /// List the certificates that a service's tasks hold
+    #[command(
+        after_help = "The status is 'pending' until the newest files are in place, then 'delivered', and\n\
+        'loaded' once the program has started with them or has been notified.\n\nExample:\n  coffer cert ps web"
+    )]
+    #[command(mut_arg("quiet", |arg| arg.help("Only display serial numbers")))]
+    #[command(mut_arg("format", |arg| arg.help(format_help("{{.Task}}: {{.Status}}"))))]
+    Ps {
+        #[command(flatten)]
+        list: ListArgs,
+        #[arg(value_name = "SERVICE")]
+        service: String,
+    },
+    /// Manage profiles, which define what certificates may contain
+    #[command(subcommand)]
+    Profile(ProfileCommand),
+    /// Show, rotate or import the CA for workloads
+    #[command(after_help = "Examples:\n  coffer cert ca\n  coffer cert ca rotate --root")]
+    Ca(AuthorityArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IssueArgs {
+    /// Directory for the files (created if necessary)
+    #[arg(short, long, alias = "out", value_name = "DIR")]
+    pub(crate) output: PathBuf,
+    /// Replace existing files
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// Type of key to generate
+    #[arg(long, value_name = "TYPE", default_value = "p256", value_parser = key_types())]
+    pub(crate) key: KeyType,
+    #[command(flatten)]
+    pub(crate) request: CertRequestArgs,
+    /// Only display the serial number
+    #[arg(short, long, conflicts_with = "format")]
+    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
+}
+
+/// The options that `issue` and `sign` share.
+#[derive(Debug, Args)]
+pub(crate) struct CertRequestArgs {
+    /// Profile that allows the names
+    #[arg(long, value_name = "PROFILE", default_value = "default")]
+    pub(crate) profile: String,
+    /// Service name to fill into the profile's patterns [default: derived from the names]
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Option<String>,
+    /// Lifetime, such as 24h or 30d [default: the profile's]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    pub(crate) ttl: Option<u64>,
+    /// Side of a TLS connection that the certificate is for [default: the profile's]
+    #[arg(long = "use", value_name = "USE", value_parser = USAGES)]
+    pub(crate) usage: Option<String>,
+    /// DNS names and IP addresses [default: the profile's exact names]
+    #[arg(value_name = "NAME")]
+    pub(crate) names: Vec<String>,
+}
+
+/// Parses a duration into seconds. It rounds up, because zero selects a profile's default.
+fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
+    let ns = parse_duration(text).map_err(|_| "expected a duration such as 24h or 30d")?;
+    Ok(ns.div_ceil(1_000_000_000))
+}
+
+fn key_types() -> impl TypedValueParser<Value = KeyType> {
+    let names = [KeyType::P256, KeyType::P384, KeyType::Ed25519].map(KeyType::as_str);
+    PossibleValuesParser::new(names).try_map(|name| KeyType::parse(&name).ok_or("unknown key type"))
+}
+
+fn format_help(example: &str) -> String {
+    format!("Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{example}'")
+}

@@ -1,0 +1,89 @@
+//! `coffer cert`: certificates for workloads.
+
+mod authority;
+mod files;
+mod issue;
+mod profile;
+mod records;
+mod tasks;
+
+use std::path::{Path, PathBuf};
+
+use crate::args::cert::CertCommand;
+use crate::client::{Client, Labels};
+use crate::commands::ca::print_pem;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::Row;
+use crate::{clock, human, plaintext};
+pub(super) use tasks::add_certificate_errors;
+
+/// An error from reading a request or a chain.
+#[derive(Debug, thiserror::Error)]
+enum InputError {
+    #[error("cannot read {}: {reason}", .path.display())]
+    Read { path: PathBuf, reason: String },
+    #[error("{} is larger than the limit of {bytes_max} bytes", .path.display())]
+    TooLarge { path: PathBuf, bytes_max: usize },
+    #[error("{} contains a private key, so it was not sent; use a file without the key", .0.display())]
+    PrivateKey(PathBuf),
+}
+
+pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure> {
+    match command {
+        CertCommand::Issue(args) => issue::issue(host, args).await,
+        CertCommand::Sign { file, request, format } => {
+            issue::sign(host, &file, request, format).await
+        }
+        CertCommand::Ls { all, list, filter } => records::list(host, all, &list, &filter).await,
+        CertCommand::Inspect { format, serials } => {
+            records::inspect(host, format.as_deref(), &serials).await
+        }
+        CertCommand::Revoke { reason, yes, serials } => {
+            records::revoke(host, &reason, yes, &serials).await
+        }
+        CertCommand::Roots { crl, format } => {
+            let response = Client::connect(host).await?.cert_roots(crl).await?;
+            let (field, pem) = if crl { ("CRL", response.crls) } else { ("Roots", response.roots) };
+            print_pem(field, &pem, format)
+        }
+        CertCommand::Renew { detach, service } => tasks::renew(host, detach, &service).await,
+        CertCommand::Ps { list, service } => tasks::list(host, &list, &service).await,
+        CertCommand::Profile(command) => profile::run(host, command).await,
+        CertCommand::Ca(args) => authority::run(host, args).await,
+    }
+}
+
+/// Reads a file that will be sent to the daemon as public data.
+fn read_public(file: &Path, bytes_max: usize) -> Result<Vec<u8>, InputError> {
+    const KEY_MARKER: &[u8] = b"PRIVATE KEY-----";
+    let path = file.to_owned();
+    match plaintext::read_file(file, bytes_max + 1) {
+        Err(error) => Err(InputError::Read { path, reason: human::os_error(&error) }),
+        Ok(bytes) if bytes.len() > bytes_max => Err(InputError::TooLarge { path, bytes_max }),
+        Ok(bytes) if bytes.windows(KEY_MARKER.len()).any(|window| window == KEY_MARKER) => {
+            Err(InputError::PrivateKey(path))
+        }
+        Ok(bytes) => Ok(bytes.to_vec()),
+    }
+}
+
+fn plain_row(cells: Vec<String>) -> Row {
+    Row { cells, labels: Labels::new(), mark: "" }
+}
+
+fn timestamp(secs: u64) -> String {
+    human::to_the_second(nanos(secs))
+}
+
+/// Formats an expiry as `in 7 days` or `2 hours ago`.
+fn relative(secs: u64) -> String {
+    let (now, at) = (clock::now_ns(), nanos(secs));
+    let text =
+        if at < now { human::age(now, at) } else { format!("in {}", human::duration(at - now)) };
+    text.to_lowercase()
+}
+
+fn nanos(secs: u64) -> i64 {
+    i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(human::NS_PER_SEC)
+}

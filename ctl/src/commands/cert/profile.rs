@@ -1,0 +1,166 @@
+//! `coffer cert profile`. The daemon validates profiles.
+
+use coffer_proto::v1::CertProfile;
+use serde::Serialize;
+
+use super::plain_row;
+use crate::args::cert::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
+use crate::client::Client;
+use crate::commands::each;
+use crate::exit::{self, Failure};
+use crate::host::Host;
+use crate::inspect::InspectFormat;
+use crate::listing::{Column, Format, Listing, Row, shown};
+use crate::out;
+
+const COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Allows", "ALLOWS"),
+    shown("Use", "USE"),
+    shown("TTL", "TTL"),
+    shown("MaxTTL", "MAX TTL").optional(),
+];
+
+#[derive(Debug, thiserror::Error)]
+enum ProfileError {
+    #[error("certificate profile {0} not found; see 'coffer cert profile ls'")]
+    NotFound(String),
+    #[error("cannot remove {entry}: the profile has only [{}]", .entries.join(", "))]
+    NoEntry { entry: String, entries: Vec<String> },
+}
+
+/// The JSON form of a profile.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProfileDetails {
+    name: String,
+    #[serde(rename = "DNS")]
+    dns: Vec<String>,
+    #[serde(rename = "IP")]
+    ip: Vec<String>,
+    wildcards: bool,
+    r#use: String,
+    #[serde(rename = "TTL")]
+    ttl: String,
+    #[serde(rename = "MaxTTL")]
+    max_ttl: String,
+    common_name: String,
+    trust_domain: String,
+    per_hour: u32,
+    version: u64,
+}
+
+impl From<CertProfile> for ProfileDetails {
+    fn from(profile: CertProfile) -> Self {
+        Self {
+            name: profile.name,
+            dns: profile.dns,
+            ip: profile.ip,
+            wildcards: profile.allows_wildcards,
+            r#use: profile.usage,
+            ttl: lifetime(profile.ttl_secs),
+            max_ttl: lifetime(profile.max_ttl_secs),
+            common_name: profile.common_name,
+            trust_domain: profile.trust_domain,
+            per_hour: profile.per_hour,
+            version: profile.version,
+        }
+    }
+}
+
+pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    match command {
+        ProfileCommand::Create { dns, ip, settings, name } => {
+            let profile = CertProfile { name: name.clone(), dns, ip, ..CertProfile::default() };
+            client.put_cert_profile(with_settings(profile, settings), None).await?;
+            Ok(out::progress(name)?)
+        }
+        ProfileCommand::Update(args) => update(&client, args).await,
+        ProfileCommand::Ls { list } => {
+            let format = Format::parse(list.format.as_deref(), list.quiet)?;
+            let rows = client.cert_profiles().await?.into_iter().map(row).collect();
+            Listing { columns: COLUMNS, rows }.print(&format)
+        }
+        ProfileCommand::Inspect { format, names } => {
+            inspect(&client, format.as_deref(), &names).await
+        }
+        ProfileCommand::Rm { names } => {
+            each::print_done(&names, async |name| client.remove_cert_profile(name).await).await
+        }
+    }
+}
+
+async fn update(client: &Client, args: UpdateProfileArgs) -> Result<(), Failure> {
+    let mut profile = find(&client.cert_profiles().await?, &args.name)?;
+    profile.dns = edited(profile.dns, &args.dns_rm, args.dns_add)?;
+    profile.ip = edited(profile.ip, &args.ip_rm, args.ip_add)?;
+    let expected = Some(profile.version);
+    client.put_cert_profile(with_settings(profile, args.settings), expected).await?;
+    Ok(out::progress(args.name)?)
+}
+
+async fn inspect(client: &Client, format: Option<&str>, names: &[String]) -> Result<(), Failure> {
+    let format = InspectFormat::parse(format)?;
+    let profiles = client.cert_profiles().await?;
+    let (mut objects, mut errors) = (Vec::new(), Vec::new());
+    for name in names {
+        match find(&profiles, name) {
+            Ok(profile) => objects.push(serde_json::to_value(ProfileDetails::from(profile))?),
+            Err(error) => errors.push(error),
+        }
+    }
+    out::text(format.render(objects)?)?;
+    exit::all(errors)
+}
+
+fn find(profiles: &[CertProfile], name: &str) -> Result<CertProfile, ProfileError> {
+    let found = profiles.iter().find(|profile| profile.name.eq_ignore_ascii_case(name));
+    found.cloned().ok_or_else(|| ProfileError::NotFound(name.to_owned()))
+}
+
+/// Removes and then adds entries. Removing an unknown one fails, so that a typo cannot leave a name
+/// allowed.
+fn edited(
+    mut entries: Vec<String>,
+    removed: &[String],
+    added: Vec<String>,
+) -> Result<Vec<String>, ProfileError> {
+    if let Some(entry) = removed.iter().find(|entry| !entries.contains(entry)) {
+        return Err(ProfileError::NoEntry { entry: entry.clone(), entries });
+    }
+    entries.retain(|entry| !removed.contains(entry));
+    for entry in added {
+        if !entries.contains(&entry) {
+            entries.push(entry);
+        }
+    }
+    Ok(entries)
+}
+
+fn with_settings(profile: CertProfile, settings: ProfileSettings) -> CertProfile {
+    CertProfile {
+        allows_wildcards: settings.wildcards.unwrap_or(profile.allows_wildcards),
+        usage: settings.usage.unwrap_or(profile.usage),
+        ttl_secs: settings.ttl.unwrap_or(profile.ttl_secs),
+        max_ttl_secs: settings.max_ttl.unwrap_or(profile.max_ttl_secs),
+        common_name: settings.common_name.unwrap_or(profile.common_name),
+        trust_domain: settings.trust_domain.unwrap_or(profile.trust_domain),
+        per_hour: settings.per_hour.unwrap_or(profile.per_hour),
+        ..profile
+    }
+}
+
+fn row(profile: CertProfile) -> Row {
+    let profile = ProfileDetails::from(profile);
+    let wildcards = if profile.wildcards { " (with wildcards)" } else { "" };
+    let allows = [profile.dns, profile.ip].concat().join(", ") + wildcards;
+    plain_row(vec![profile.name, allows, profile.r#use, profile.ttl, profile.max_ttl])
+}
+
+/// Formats a lifetime exactly, in the syntax of `--ttl`.
+fn lifetime(secs: u64) -> String {
+    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+    let (size, unit) = units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
+    if secs == 0 { "default".to_owned() } else { format!("{}{unit}", secs / size) }
+}

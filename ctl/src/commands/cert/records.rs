@@ -1,0 +1,140 @@
+//! `coffer cert ls`, `inspect` and `revoke`.
+
+use std::io::{self, IsTerminal as _};
+
+use coffer_proto::v1::{Cert, ListCertsRequest};
+use serde::Serialize;
+
+use super::{plain_row, relative, timestamp};
+use crate::args::{FilterArgs, ListArgs};
+use crate::client::Client;
+use crate::commands::each;
+use crate::commands::versioned::confirm;
+use crate::exit::{self, Failure};
+use crate::filter::parse_filters;
+use crate::host::Host;
+use crate::inspect::InspectFormat;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::out;
+
+const COLUMNS: &[Column] = &[
+    shown("Serial", "SERIAL").abbreviated(),
+    shown("Names", "NAMES"),
+    shown("Holder", "HOLDER"),
+    shown("Profile", "PROFILE").optional(),
+    shown("Expires", "EXPIRES"),
+    shown("Status", "STATUS"),
+    hidden("Use", "USE"),
+    hidden("IssuedAt", "ISSUED AT"),
+    hidden("ExpiresAt", "EXPIRES AT"),
+];
+
+const FILTERS: [&str; 3] = ["name", "profile", "service"];
+
+/// The JSON form of a certificate's record.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct CertDetails {
+    serial: String,
+    names: Vec<String>,
+    profile: String,
+    holder: String,
+    r#use: String,
+    issued_at: String,
+    expires_at: String,
+    status: String,
+    revoked_at: Option<String>,
+    revocation_reason: Option<String>,
+    key_digest: String,
+    issuer: String,
+}
+
+impl From<Cert> for CertDetails {
+    fn from(cert: Cert) -> Self {
+        Self {
+            serial: cert.serial,
+            names: cert.names,
+            profile: cert.profile,
+            holder: cert.holder,
+            r#use: cert.usage,
+            issued_at: timestamp(cert.issued_at),
+            expires_at: timestamp(cert.expires_at),
+            status: cert.status,
+            revoked_at: cert.revoked_at.map(timestamp),
+            revocation_reason: cert.revoked_at.map(|_| cert.revocation_reason),
+            key_digest: cert.key_digest,
+            issuer: cert.issuer,
+        }
+    }
+}
+
+pub(super) async fn list(
+    host: &Host,
+    all: bool,
+    list: &ListArgs,
+    filter: &FilterArgs,
+) -> Result<(), Failure> {
+    let format = Format::parse(list.format.as_deref(), list.quiet)?;
+    parse_filters(&filter.filters, &FILTERS)?;
+    let [name, profile, service] = FILTERS.map(|key| filter_value(filter, key));
+    let (name, profile, service) = (name?, profile?, service?);
+    let query = ListCertsRequest { after: String::new(), all, name, profile, service };
+    let certs = Client::connect(host).await?.list_certs(&query).await?;
+    Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
+}
+
+pub(super) async fn inspect(
+    host: &Host,
+    format: Option<&str>,
+    serials: &[String],
+) -> Result<(), Failure> {
+    let format = InspectFormat::parse(format)?;
+    let client = Client::connect(host).await?;
+    let (certs, errors) =
+        each::find(serials, async |serial| client.inspect_cert(serial).await).await;
+    let objects = certs.into_iter().map(CertDetails::from).map(serde_json::to_value);
+    out::text(format.render(objects.collect::<Result<_, _>>()?)?)?;
+    exit::all(errors)
+}
+
+pub(super) async fn revoke(
+    host: &Host,
+    reason: &str,
+    yes: bool,
+    serials: &[String],
+) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    if !yes && io::stdin().is_terminal() {
+        for serial in serials {
+            let cert = client.inspect_cert(serial).await?;
+            out::error_line(format_args!("{serial}: {} ({})", cert.names.join(", "), cert.holder));
+        }
+        confirm::ask(host, "A revocation cannot be undone. Continue?")?;
+    }
+    each::print_done(serials, async |serial| client.revoke_cert(serial, reason).await).await
+}
+
+/// Returns a filter's value. An empty one is an error, because the daemon would list everything,
+/// and the result may be passed to `revoke`.
+fn filter_value(filter: &FilterArgs, key: &str) -> Result<String, Failure> {
+    let mut pairs = filter.filters.iter().filter(|pair| pair.0 == key);
+    match (pairs.next(), pairs.next()) {
+        (None, _) => Ok(String::new()),
+        (Some((_, value)), None) if !value.is_empty() => Ok(value.clone()),
+        _ => Err(Failure::new(format_args!("the filter '{key}' needs exactly one value"))),
+    }
+}
+
+fn row(cert: Cert) -> Row {
+    plain_row(vec![
+        cert.serial,
+        cert.names.join(", "),
+        cert.holder,
+        cert.profile,
+        relative(cert.expires_at),
+        cert.status,
+        cert.usage,
+        timestamp(cert.issued_at),
+        timestamp(cert.expires_at),
+    ])
+}

@@ -1,0 +1,158 @@
+//! `coffer cert ps` and `coffer cert renew`: the certificates that tasks hold.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coffer_core::service::CertificateGrant;
+use coffer_proto::v1::{Task, TaskCert};
+use tokio::time::{Instant, sleep};
+
+use super::{plain_row, relative, timestamp};
+use crate::args::ListArgs;
+use crate::client::{CallError, Client};
+use crate::exit::{self, Failure};
+use crate::host::Host;
+use crate::limits::POLL_EVERY;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::progress::ProgressLine;
+use crate::{natural, out};
+
+const COLUMNS: &[Column] = &[
+    shown("Serial", "SERIAL").abbreviated(),
+    shown("Task", "TASK"),
+    shown("Node", "NODE").optional(),
+    shown("Target", "TARGET"),
+    shown("Expires", "EXPIRES"),
+    shown("Status", "STATUS"),
+    shown("Error", "ERROR"),
+    hidden("TaskID", "TASK ID"),
+    hidden("ExpiresAt", "EXPIRES AT"),
+];
+
+/// How long to wait for one more task to switch. A connected node takes under a second.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A task that has not switched to its new certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{} on {}, certificate {}: {}", .0.task, .0.node, .0.target, match .0.error.as_str() {
+    "" => "timed out waiting for the node",
+    error => error,
+})]
+struct NotSwitched(TaskCert);
+
+pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<(), Failure> {
+    let format = Format::parse(list.format.as_deref(), list.quiet)?;
+    let mut certs = Client::connect(host).await?.task_certs(service).await?;
+    certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
+    certs.sort_by(|a, b| natural::compare(&a.task, &b.task));
+    Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
+}
+
+pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    if detach {
+        client.renew_certs(service).await?;
+        return Ok(out::progress(service)?);
+    }
+    let grants = client.inspect_service(service).await?.spec.task.certificates.clone();
+    let before = client.task_certs(service).await?;
+    client.renew_certs(service).await?;
+    let certs = wait(&client, service, &grants, &before).await?;
+    let total = certs.len();
+    let (done, failed): (Vec<_>, _) =
+        certs.into_iter().partition(|cert| has_switched(cert, &grants));
+    out::progress(format_args!("{service}: {} of {total} certificates renewed", done.len()))?;
+    if done.iter().any(|cert| !cert.is_loaded) {
+        out::progress(
+            "Without signal= or exec= in --cert, programs must reread the files themselves.",
+        )?;
+    }
+    exit::all(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
+        failure.with_note(format_args!("The nodes keep trying; see 'coffer cert ps {service}'."))
+    })
+}
+
+/// Shows certificate failures as the errors of the tasks that have no other.
+pub(crate) async fn add_certificate_errors(
+    client: &Client,
+    service: &str,
+    tasks: &mut [Task],
+) -> Result<(), CallError> {
+    let certs = match client.task_certs(service).await {
+        // The task list is useful even if this call is denied.
+        Err(CallError::Refused { .. }) => return Ok(()),
+        certs => certs?,
+    };
+    let failed = certs.iter().filter(|cert| !cert.error.is_empty());
+    let failed: BTreeMap<_, _> = failed.map(|cert| (&cert.task_id, cert)).collect();
+    for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
+        let Some(cert) = failed.get(&task.id) else { continue };
+        let expiry =
+            (cert.expires_at > 0).then(|| format!(" (valid until {})", timestamp(cert.expires_at)));
+        task.error =
+            format!("certificate {}: {}{}", cert.target, cert.error, expiry.unwrap_or_default());
+    }
+    Ok(())
+}
+
+/// Polls until every task has switched or reported a failure, or until progress stalls.
+async fn wait(
+    client: &Client,
+    service: &str,
+    grants: &[CertificateGrant],
+    before: &[TaskCert],
+) -> Result<Vec<TaskCert>, Failure> {
+    let mut progress = ProgressLine::on_stdout();
+    let (mut most_settled, mut progressed_at) = (0, Instant::now());
+    loop {
+        let certs = client.task_certs(service).await?;
+        let is_settled = |cert: &&TaskCert| has_switched(cert, grants) || has_failed(cert, before);
+        let settled = certs.iter().filter(is_settled).count();
+        if settled > most_settled {
+            (most_settled, progressed_at) = (settled, Instant::now());
+        }
+        if settled == certs.len() || progressed_at.elapsed() >= STALL_TIMEOUT {
+            return Ok(certs);
+        }
+        if progress.is_on_terminal() {
+            progress.show(&format!("renewing: {settled} of {}", certs.len()))?;
+        }
+        sleep(POLL_EVERY).await;
+    }
+}
+
+/// Returns whether a task has the new files and, if it asked for that, has been notified.
+fn has_switched(cert: &TaskCert, grants: &[CertificateGrant]) -> bool {
+    let grant = grants.iter().find(|grant| grant.target == cert.target);
+    let is_notified = grant.is_some_and(|grant| grant.signal.is_some() || grant.exec.is_some());
+    cert.is_current && cert.error.is_empty() && (cert.is_loaded || !is_notified)
+}
+
+/// Returns whether a task has reported an error since the renewal was requested.
+fn has_failed(cert: &TaskCert, before: &[TaskCert]) -> bool {
+    let is_same_report = |old: &TaskCert| {
+        (&old.task_id, &old.serial, &old.error, old.reported_at)
+            == (&cert.task_id, &cert.serial, &cert.error, cert.reported_at)
+    };
+    !cert.error.is_empty() && !before.iter().any(is_same_report)
+}
+
+fn row(cert: TaskCert) -> Row {
+    let status = match (cert.is_current, cert.is_loaded) {
+        (false, _) => "pending",
+        (true, false) => "delivered",
+        (true, true) => "loaded",
+    };
+    let expiry = Some(cert.expires_at).filter(|at| *at > 0);
+    plain_row(vec![
+        cert.serial,
+        cert.task,
+        cert.node,
+        cert.target,
+        expiry.map(relative).unwrap_or_default(),
+        status.to_owned(),
+        cert.error,
+        cert.task_id,
+        expiry.map(timestamp).unwrap_or_default(),
+    ])
+}
