@@ -6,6 +6,7 @@ mod audit;
 mod backup;
 mod ca;
 pub(crate) mod cert;
+pub(crate) mod cert_grant;
 mod container;
 mod container_values;
 mod duration;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use coffer_core::service::Mode;
 
+use super::cert_grant::{CertGrantArgs, ChangeCertGrantArgs};
 use super::container::{ChangeContainerArgs, ContainerArgs};
 use super::moment::{self, Moment};
 use super::settings::SettingArgs;
@@ -25,6 +26,7 @@ pub(crate) enum ServiceCommand {
                             coffer service create --name web --secret source=db-password,target=pw,mode=0400 -- /srv/web\n  \
                             coffer service create --name web --secret source=db-password,env=DB_PASSWORD -- /srv/web\n  \
                             coffer service create --name web --secret db-password@3 -- /srv/web\n  \
+                            coffer service create --name web --cert web,signal=HUP -- /srv/web\n  \
                             coffer service create --name web --secret db-password nginx:1.27"
     )]
     Create(Box<CreateServiceArgs>),
@@ -128,6 +130,8 @@ pub(crate) struct CreateServiceArgs {
     /// Config to expose under /run/configs (same syntax as --secret)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
+    #[command(flatten)]
+    pub(crate) certificates: CertGrantArgs,
     /// Service mode [default: replicated]
     #[arg(long, value_name = "MODE", value_parser = word_with_help::<Mode>(MODES))]
     pub(crate) mode: Option<Mode>,
@@ -204,6 +208,8 @@ pub(crate) struct RunArgs {
     /// Config to expose under /run/configs (same syntax as --secret)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
+    #[command(flatten)]
+    pub(crate) certificates: CertGrantArgs,
     /// Run on a node that matches this constraint instead of this node, such as
     /// node.labels.disk==ssd
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
@@ -266,6 +272,12 @@ pub(crate) struct UpdateServiceArgs {
     /// Remove a config
     #[arg(long, value_name = "CONFIG")]
     pub(crate) config_rm: Vec<String>,
+    #[command(flatten)]
+    pub(crate) certificates: ChangeCertGrantArgs,
+    /// Shell command to run in the task after a renewal. Applies to each --cert-add, or without one
+    /// to all certificates ('' removes it)
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) cert_exec: Option<String>,
     /// Add a placement constraint, such as node.labels.disk==ssd
     #[arg(long, value_name = "CONSTRAINT")]
     pub(crate) constraint_add: Vec<String>,

@@ -1,8 +1,10 @@
 //! Arguments for `coffer volume`.
 
 use clap::{Args, Subcommand};
+use coffer_core::service::CertificateGrant;
 
 use super::WaitArgs;
+use super::cert_grant::{self, ChangeCertGrantArgs};
 use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
@@ -16,7 +18,7 @@ pub(crate) enum VolumeCommand {
         after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
     )]
     Create(CreateVolumeArgs),
-    /// Add or remove a volume's secrets and configs
+    /// Add or remove a volume's secrets, configs and certificates
     #[command(
         after_help = "Running containers see the change immediately.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
     )]
@@ -61,11 +63,15 @@ pub(crate) struct CreateVolumeArgs {
     pub(crate) name: String,
     /// Secret to include (same syntax as for services, without env=; repeatable)
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse_for_volume)]
-    #[arg(required_unless_present = "configs")]
+    #[arg(required_unless_present_any = ["configs", "certificates"])]
     pub(crate) secrets: Vec<GrantRequest>,
     /// Config to include alongside the secrets (repeatable)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
+    /// TLS certificate to include and keep renewed (same syntax as for services, without signal=
+    /// and exec=; repeatable)
+    #[arg(long = "cert", value_name = "CERT", value_parser = cert_grant::parse)]
+    pub(crate) certificates: Vec<CertificateGrant>,
     /// Limit the volume to matching nodes, such as node.labels.tier==web [default: all nodes]
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
     pub(crate) constraints: Vec<String>,
@@ -87,6 +93,8 @@ pub(crate) struct UpdateVolumeArgs {
     /// Remove a config
     #[arg(long, value_name = "CONFIG")]
     pub(crate) config_rm: Vec<String>,
+    #[command(flatten)]
+    pub(crate) certificates: ChangeCertGrantArgs,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
     #[arg(value_name = "VOLUME")]

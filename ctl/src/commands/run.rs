@@ -63,7 +63,8 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
         restart_condition: Some(RestartCondition::Never),
         ..SettingArgs::default()
     };
-    let task = TaskSpec { command: args.command, env, ..TaskSpec::default() };
+    let certificates = args.certificates.grants();
+    let task = TaskSpec { command: args.command, env, certificates, ..TaskSpec::default() };
     let mut spec = ServiceSpec {
         placement: Placement::parse(&constraints, &[])?,
         ..ServiceSpec::of(ServiceName::parse(&name)?, task)

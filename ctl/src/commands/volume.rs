@@ -23,6 +23,7 @@ use crate::{grant, natural, out};
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
     shown("Secrets", "SECRETS"),
+    shown("Certificates", "CERTIFICATES"),
     shown("Nodes", "NODES"),
     hidden("Configs", "CONFIGS"),
     hidden("Labels", "LABELS"),
@@ -68,13 +69,16 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
 
 /// Creates the volume's service and prints how to mount it.
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
-    let CreateVolumeArgs { name, secrets, configs, constraints, wait } = args;
+    let CreateVolumeArgs { name, secrets, configs, certificates, constraints, wait } = args;
     service::refuse_duplicates(&secrets, &configs)?;
     // In a volume, secrets and configs share one directory, so their file names must not collide.
     let all = [secrets.as_slice(), configs.as_slice()].concat();
     grant::refuse_duplicates(Class::Config, &all)?;
-    let task =
-        TaskSpec { command: VOLUME_COMMAND.map(str::to_owned).into(), ..TaskSpec::default() };
+    let task = TaskSpec {
+        command: VOLUME_COMMAND.map(str::to_owned).into(),
+        certificates,
+        ..TaskSpec::default()
+    };
     let update = UpdateRules { parallelism: 0, monitor_ns: MONITOR_NS, ..UpdateRules::default() };
     let mut spec = ServiceSpec {
         labels: Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into())?,
@@ -113,6 +117,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let task = Arc::make_mut(&mut spec.task);
     let added = [args.secret_add, args.config_add];
     service::change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
+    args.certificates.apply(&mut task.certificates, None)?;
     client.update_service(&volume, &spec).await?;
     out::line(&args.reference)?;
     service::wait(&client, args.wait, &volume.id).await
@@ -168,6 +173,7 @@ fn row(volume: &Service) -> Row {
     let cells = vec![
         spec.name.to_string(),
         names(Class::Secret),
+        spec.task.certificates.iter().map(|one| one.target.as_str()).collect::<Vec<_>>().join(", "),
         format!("{}/{}", running.min(desired), running.max(desired)),
         names(Class::Config),
         labels_cell(labels),

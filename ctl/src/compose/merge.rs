@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
+use crate::args::cert_grant;
+
 /// Lists that are replaced as a whole instead of merged.
 const REPLACED_LISTS: &[&str] = &["command", "entrypoint", "test"];
 
@@ -124,8 +126,8 @@ fn join(folder: &Path, file: &mut Value) {
     }
 }
 
-/// Returns the key that identifies a list entry when merging. This is a mount's target, a port's
-/// published number, or a secret's source. Any other entry is its own key.
+/// Returns the key that identifies a list entry when merging. This is the target of a mount or
+/// certificate, a port's published number, or a secret's source. Any other entry is its own key.
 fn merge_key(list: &str, value: &Value) -> Value {
     let field =
         |key: &str| value.get(key).map(|field| Value::from(field.to_string().replace('"', "")));
@@ -138,6 +140,9 @@ fn merge_key(list: &str, value: &Value) -> Value {
         "ports" => text
             .map(|text| text.split(':').next().unwrap_or(text).into())
             .or_else(|| field("published")),
+        "certs" => text
+            .and_then(|text| Some(cert_grant::parse(text).ok()?.target.into()))
+            .or_else(|| ["target", "profile", "source"].into_iter().find_map(field)),
         _ => value.get("source").cloned(),
     };
     found.unwrap_or_else(|| value.clone())

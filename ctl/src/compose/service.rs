@@ -5,12 +5,13 @@ use std::path::Path;
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::service::{
-    Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy, ServiceSpec, Signal,
-    Start, Stop, TaskSpec, UpdateRules, Workdir,
+    CertificateGrant, Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy,
+    ServiceSpec, Signal, Start, Stop, TaskSpec, UpdateRules, Workdir,
 };
 
 use super::yaml_node::{ComposeError, YamlNode};
 use super::{StackContext, StackValue, TopLevelResources, checked_labels, container};
+use crate::args::cert_grant;
 use crate::environment;
 use crate::grant::{self, GrantRequest, MODE_DEFAULT, parse_mode};
 
@@ -393,7 +394,7 @@ fn read_extension(
     node: &YamlNode<'_>,
     task: &mut TaskSpec,
 ) -> Result<Option<GrantRequest>, ComposeError> {
-    node.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
+    node.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret", "certs"])?;
     let update = node.member("secret_update");
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
     let signal = parse_optional(node, "secret_signal", Signal::parse)?;
@@ -402,12 +403,31 @@ fn read_extension(
     if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
     }
+    if let Some(list) = node.member("certs") {
+        task.certificates = list.list()?.iter().map(certificate).collect::<Result<_, _>>()?;
+        // Reordering the list must not replace the tasks.
+        task.certificates.sort_by(|a, b| a.target.cmp(&b.target));
+    }
     let registry = node.member("registry_secret").map(|secret| {
         // The registry secret is not mounted, so it is referenced by its name in the cluster rather
         // than by a key in the Compose file.
         grant::parse(&secret.text()?).map_err(|_| secret.type_error("the name of a secret"))
     });
     registry.transpose()
+}
+
+/// Parses a certificate, given as a `--cert` value or as a mapping with the same fields.
+fn certificate(node: &YamlNode<'_>) -> Result<CertificateGrant, ComposeError> {
+    if node.is_text() {
+        return node.parsed(cert_grant::parse);
+    }
+    let mut fields = Vec::new();
+    for (name, member) in node.members()? {
+        let values =
+            if ["dns", "ip"].contains(&name) { member.texts()? } else { vec![member.text()?] };
+        fields.extend(values.into_iter().map(|value| (name, value)));
+    }
+    cert_grant::from_fields(&fields).map_err(|error| node.refused(error))
 }
 
 /// Parses a service's secrets or configs, in the short or long syntax.

@@ -324,3 +324,19 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
     let unknown = self::stack("services: { db: { image: box, networks: [typo] } }");
     assert!(unknown.is_err_and(|error| error.to_string().contains("network typo is not defined")));
 }
+
+#[test]
+fn certificates_are_parsed_and_merged_by_target() {
+    let file =
+        |certs| format!("services: {{ web: {{ image: a, x-coffer: {{ certs: [{certs}] }} }} }}");
+    let base = file("web, 'api,signal=HUP', { source: shop, target: db, dns: db.example }");
+    let later =
+        file("{ source: shop, target: api, dns: [a, b], uid: 9, mode: 0440, exec: 'x, y' }");
+    let merged = document(&[&base, &later], false).unwrap();
+    let read = read(&merged, &StackContext { stack: "shop", variables: &variables }).unwrap();
+    let shown = read.services[0].spec.task.certificates.iter().map(crate::args::cert_grant::text);
+    let api = "api,profile=shop,dns=a,dns=b,uid=9,mode=0440,exec=x, y";
+    assert_eq!(shown.collect::<Vec<_>>(), [api, "db,profile=shop,dns=db.example", "web"]);
+    let error = stack(&file("{ target: web, per: node }")).err().unwrap().to_string();
+    assert_eq!(error, "services.web.x-coffer.certs.[0]: invalid per: expected service or task");
+}

@@ -34,7 +34,8 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     // Clap guarantees at least one word.
     let image = if args.is_command { String::new() } else { words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
-    let mut task = TaskSpec { command: words, env, ..TaskSpec::default() };
+    let certificates = args.certificates.grants();
+    let mut task = TaskSpec { command: words, env, certificates, ..TaskSpec::default() };
     let mut start = Start {
         image,
         entrypoint: args.entrypoint.unwrap_or_default().0,
@@ -184,6 +185,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
         !args.env_rm.iter().any(|name| name == name_of(entry)) && !env_add.iter().any(is_it)
     });
     task.env.extend(env_add);
+    args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
     let mut start = task.start();
     start.image = args.image.unwrap_or(start.image);
     start.entrypoint = args.entrypoint.map_or(start.entrypoint, |Words(words)| words);

@@ -7,6 +7,7 @@ use coffer_core::service::{
 use coffer_service_spec::Service;
 
 use super::command_line;
+use crate::args::cert_grant;
 use crate::{human, out};
 
 /// Renders a service with one line per non-empty field.
@@ -42,7 +43,9 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Secrets", files(Class::Secret).join(", ")),
         ("Configs", files(Class::Config).join(", ")),
     ];
-    let there = all.into_iter().filter(|(_, text)| !text.is_empty());
+    let certificates =
+        spec.task.certificates.iter().map(|one| ("Certificate", cert_grant::text(one)));
+    let there = all.into_iter().chain(certificates).filter(|(_, text)| !text.is_empty());
     let lines = there.map(|(what, text)| format!("{what:<14}{}\n", out::printable(&text)));
     lines.collect()
 }
