@@ -15,6 +15,9 @@ pub const CERTIFICATES_MAX: usize = 8;
 /// The maximum length of a DNS name before its placeholders are filled in.
 const DNS_BYTES_MAX: usize = 320;
 
+/// The maximum length of a reload command, which is sent to the task in one datagram.
+const EXEC_BYTES_MAX: usize = 4 << 10;
+
 /// The permission bits that a key file may have. Any other bit usually means that an octal mode was
 /// written without its leading zero.
 const KEY_MODE_MAX: u32 = 0o644;
@@ -94,8 +97,10 @@ pub enum CertificateGrantError {
         "invalid key mode 0{mode:o}: use an octal mode with a leading zero and no bits beyond 0644, such as 0400 or 0440"
     )]
     Mode { mode: u32 },
-    #[error("the command for certificate {target} is empty: specify one, or remove exec")]
-    EmptyExec { target: String },
+    #[error(
+        "the command for certificate {target} must have 1 to {EXEC_BYTES_MAX} bytes: put a longer one in a script"
+    )]
+    Exec { target: String },
     #[error("certificate {target} and {other} both use /run/secrets/{target}: change one target")]
     Conflict { target: String, other: String },
     #[error(
@@ -148,8 +153,12 @@ impl CertificateGrant {
         if self.key_mode & !KEY_MODE_MAX != 0 {
             return Err(CertificateGrantError::Mode { mode: self.key_mode });
         }
-        if self.exec.as_ref().is_some_and(|command| command.trim().is_empty()) {
-            return Err(CertificateGrantError::EmptyExec { target });
+        if self
+            .exec
+            .as_ref()
+            .is_some_and(|command| command.trim().is_empty() || command.len() > EXEC_BYTES_MAX)
+        {
+            return Err(CertificateGrantError::Exec { target });
         }
         Ok(self)
     }
@@ -273,9 +282,9 @@ mod tests {
             (|one| one.addresses = vec![CertificateAddress::Node], "uses ip=node"),
             (|one| one.gid = Some(u32::MAX), "uid and gid"),
             (|one| one.key_mode = 440, "invalid key mode 0670"),
-            (|one| one.exec = Some(" ".into()), "is empty"),
+            (|one| one.exec = Some(" ".into()), "1 to 4096 bytes"),
             (|one| one.exec = Some("a\0".into()), "NUL"),
-            (|one| one.exec = Some("a".repeat(crate::limits::COMMAND_BYTES_MAX)), "too large"),
+            (|one| one.exec = Some("a".repeat(EXEC_BYTES_MAX + 1)), "1 to 4096 bytes"),
         ];
         for (change, expected) in rows {
             assert_error(&certified(spec("web"), change), expected);
