@@ -52,6 +52,8 @@ fn demo_runs_to_completion_and_cleans_up() {
             "   $ coffer service logs --tail 2 first-service\n   \
              first-service.1.tttttttttttt@host    | hello again from coffer ",
             "@host    | (the task now sleeps)\n",
+            "   $ coffer cert renew web\n",
+            "web.1.tttttttttttt@host    | (the task has reloaded)\n",
         ]);
     } else {
         parts.push("(/dev/fuse is unavailable");

@@ -1,6 +1,7 @@
 //! A fake daemon that keeps a few objects in memory and responds with Docker Swarm's messages. It
 //! runs no tasks.
 
+mod certs;
 mod services;
 mod streams;
 mod tokens;
@@ -15,6 +16,7 @@ use std::task::{Context, Poll};
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_server::AuditServer;
+use coffer_proto::v1::certs_server::CertsServer;
 use coffer_proto::v1::configs_server::ConfigsServer;
 use coffer_proto::v1::events_server::EventsServer;
 use coffer_proto::v1::nodes_server::{Nodes, NodesServer};
@@ -58,6 +60,7 @@ pub(crate) struct FakeState {
     /// Key statuses to return in order. The last one repeats.
     pub(crate) keys: VecDeque<v1::KeyStatus>,
     pub(crate) key_rotations: usize,
+    renewals: usize,
     pub(crate) node_updates: Vec<v1::UpdateNodeRequest>,
     /// Whether node list requests hang forever.
     pub(crate) node_list_hangs: bool,
@@ -153,6 +156,7 @@ impl Service<http::Request<Body>> for FakeService {
             Some("coffer.v1.Configs") => ConfigsServer::new(answers).call(request),
             Some("coffer.v1.Events") => EventsServer::new(answers).call(request),
             Some("coffer.v1.Audit") => AuditServer::new(answers).call(request),
+            Some("coffer.v1.Certs") => CertsServer::new(answers).call(request),
             _ => ServicesServer::new(answers).call(request),
         }
     }

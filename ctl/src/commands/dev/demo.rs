@@ -1,5 +1,5 @@
-//! The `coffer dev` demo. It creates, uses and rotates a secret, and prints the equivalent command
-//! for each step.
+//! The `coffer dev` demo. It creates, uses and rotates a secret, renews a certificate, and prints
+//! the equivalent command for each step.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use coffer_core::service::{Grant, RawFileOptions, ServiceSpec, TaskSpec};
 use coffer_proto::v1::{LogsChunk, Task};
 use tokio::time::{Instant, sleep};
 
-use crate::args::SwarmSettingsArgs;
+use crate::args::{SwarmSettingsArgs, cert_grant};
 use crate::client::{CallError, Client, CreateOptions, Rotation, TaskExt as _};
 use crate::commands::dev::DevError;
 use crate::commands::logs::LogStyle;
@@ -30,6 +30,16 @@ const SCRIPT: &str = "
        until new=$(cat $f) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done
        echo \"$new\"; echo \"(the task now sleeps)\"; exec sleep infinity";
 
+const TLS_SERVICE: &str = "web";
+const CERT: &str = "web,signal=HUP";
+
+/// A stand-in for a server that reloads its certificate on SIGHUP. It is displayed like `SCRIPT`.
+const TLS_SCRIPT: &str = r#"
+       load() { echo "loaded cert.pem, checksum $(sha256sum </run/secrets/web/cert.pem | cut -c-12)"; }
+       reload() { load; echo "(the task has reloaded)"; }; trap reload HUP
+       echo $(ls /run/secrets/web); load; echo "(the task waits for SIGHUP)"
+       while :; do sleep infinity & wait; done"#;
+
 /// A line that the demo task prints to signal that it has finished a step.
 struct Milestone {
     line: &'static str,
@@ -47,6 +57,18 @@ const FIRST_READ: Milestone = Milestone {
 const SECOND_READ: Milestone =
     Milestone { line: "(the task now sleeps)", missed: "did not read the new value", secs_max: 10 };
 
+const FIRST_LOAD: Milestone = Milestone {
+    line: "(the task waits for SIGHUP)",
+    missed: "did not load its certificate",
+    secs_max: 30,
+};
+
+const RELOAD: Milestone = Milestone {
+    line: "(the task has reloaded)",
+    missed: "did not reload its certificate",
+    secs_max: 30,
+};
+
 /// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     step("1. Create a cluster with this node as its first manager.", "coffer swarm init")?;
@@ -58,7 +80,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
 
     let typed = format!("coffer service logs {SERVICE}");
     step("4. Check the task's output. The file exists only inside the task.", &typed)?;
-    print_log_lines(&output_until(client, &service_id, &FIRST_READ).await?)?;
+    print_log_lines(SERVICE, &output_until(client, &service_id, &FIRST_READ).await?)?;
 
     if !has_fuse() {
         print_output(
@@ -74,7 +96,8 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let lines = output_until(client, &service_id, &SECOND_READ).await?;
     let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
     let behind: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
-    print_log_lines(&behind)?;
+    print_log_lines(SERVICE, &behind)?;
+    renew_certificate(client).await?;
     Ok(out::line("")?)
 }
 
@@ -116,6 +139,29 @@ async fn rotate_secret(client: &Client) -> Result<(), Failure> {
     numbers.into_iter().try_for_each(|number| print_output(rotate::line(SECRET, number).trim_end()))
 }
 
+async fn renew_certificate(client: &Client) -> Result<(), Failure> {
+    let typed =
+        format!("coffer service create --name {TLS_SERVICE} --cert {CERT} -- sh -c '{TLS_SCRIPT}'");
+    step("7. Start a service with a TLS certificate from the cluster's CA.", &typed)?;
+    let task = TaskSpec {
+        command: ["sh", "-c", TLS_SCRIPT].map(str::to_owned).into(),
+        certificates: vec![cert_grant::parse(CERT)?],
+        ..TaskSpec::default()
+    };
+    let id =
+        client.create_service(&ServiceSpec::of(ServiceName::parse(TLS_SERVICE)?, task)).await?;
+    print_output(&id)?;
+    output_until(client, &id, &FIRST_LOAD).await?;
+
+    let typed = format!("coffer cert renew {TLS_SERVICE}");
+    step("8. Renew the certificate now. Coffer also does this before it expires.", &typed)?;
+    client.renew_certs(TLS_SERVICE).await?;
+
+    let typed = format!("coffer service logs {TLS_SERVICE}");
+    step("9. The same task gets new files and a signal, without a restart.", &typed)?;
+    print_log_lines(TLS_SERVICE, &output_until(client, &id, &RELOAD).await?)
+}
+
 fn step(words: &str, command: &str) -> Result<(), Failure> {
     out::line(words)?;
     Ok(out::line(format_args!("   $ {command}"))?)
@@ -126,9 +172,9 @@ fn print_output(text: &str) -> Result<(), Failure> {
     Ok(out::line(format_args!("   {text}"))?)
 }
 
-fn print_log_lines(lines: &[LogsChunk]) -> Result<(), Failure> {
+fn print_log_lines(service: &str, lines: &[LogsChunk]) -> Result<(), Failure> {
     let style =
-        LogStyle { service: SERVICE.to_owned(), widest_slot: 1, with_ids: true, timestamps: false };
+        LogStyle { service: service.to_owned(), widest_slot: 1, with_ids: true, timestamps: false };
     lines.iter().try_for_each(|line| {
         print_output(&format!("{}{}", style.prefix(line), String::from_utf8_lossy(&line.line)))
     })
@@ -193,10 +239,15 @@ mod tests {
 
     #[test]
     fn script_is_quotable_and_prints_milestones() {
-        assert!(!SCRIPT.contains('\''));
+        assert!(!SCRIPT.contains('\'') && !TLS_SCRIPT.contains('\''));
         assert!(SCRIPT.contains(&format!("/run/secrets/{SECRET};")));
-        for milestone in [FIRST_READ, SECOND_READ] {
-            assert!(SCRIPT.contains(&format!("echo \"{}\"", milestone.line)), "{}", milestone.line);
+        for (script, milestone) in [
+            (SCRIPT, FIRST_READ),
+            (SCRIPT, SECOND_READ),
+            (TLS_SCRIPT, FIRST_LOAD),
+            (TLS_SCRIPT, RELOAD),
+        ] {
+            assert!(script.contains(&format!("echo \"{}\"", milestone.line)), "{}", milestone.line);
         }
     }
 }

@@ -138,7 +138,8 @@ impl Services for FakeService {
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
 
     /// Returns one stderr line, followed by the first two versions of each secret. Each version is
-    /// followed by the marker line that `coffer dev` waits for at that step.
+    /// followed by the marker line that `coffer dev` waits for at that step. The markers for
+    /// certificates come last.
     async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),
@@ -150,12 +151,17 @@ impl Services for FakeService {
         };
         let said: [&[u8]; 2] = [b"(the task waits for a new value)", b"(the task now sleeps)"];
         let state = self.state();
-        let lines: Vec<Vec<u8>> = state
+        let mut lines: Vec<Vec<u8>> = state
             .secrets
             .values()
             .flat_map(|secret| secret.values.values().zip(said))
             .flat_map(|(value, said)| [value.clone(), said.to_vec()])
             .collect();
+        let mut specs = state.services.values().flat_map(|service| &service.spec);
+        if specs.any(|spec| !spec.certificates.is_empty()) {
+            lines.push(b"(the task waits for SIGHUP)".to_vec());
+            lines.extend(vec![b"(the task has reloaded)".to_vec(); state.renewals]);
+        }
         drop(state);
         let chunks = lines.iter().map(|line| chunk(v1::LogStream::Stdout, line));
         let all: Vec<_> =

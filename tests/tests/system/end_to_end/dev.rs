@@ -50,6 +50,12 @@ fn run_demo(scratch: &Scratch, coffer: &mut Command) {
         Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").assert_ok();
     let step = output.split_once("4. ").expect("the demo has four steps").1;
     assert!(step.contains("    | hello from coffer "), "{output}");
+    if !output.contains("/dev/fuse is unavailable") {
+        let loads: Vec<_> =
+            output.lines().filter_map(|line| line.split_once("| loaded ")).collect();
+        let [(task, first), (same_task, renewed)] = loads[..] else { panic!("{output}") };
+        assert!(task == same_task && first != renewed, "{output}");
+    }
     assert!(output.ends_with("Stopped. The temporary cluster has been removed.\n"), "{output}");
     let left: Vec<_> = std::fs::read_dir(&runtime).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
