@@ -8,7 +8,13 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::binaries::{folder, plain_cargo, source_tree};
+use crate::node::clean;
 use crate::scratch::random_name;
+use crate::{Daemon, Node};
+
+/// Where tasks see an image's files. They cannot use the original path, because the checkout may
+/// be in `/tmp`, of which each task has its own. This directory exists on every Debian system.
+pub const MOUNT_POINT: &str = "/usr/games";
 
 /// A script that builds a minimal system with systemd in the current directory, using the
 /// debootstrap in `$1`. It uses the host's release, because our binaries need that libc. The
@@ -45,6 +51,15 @@ pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
 pub fn debian_image(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-ec", WITH_DEPENDENCIES, "sh"], packages].concat();
     cached(name, |draft| run("sh", &args, draft))
+}
+
+/// Starts the daemon in a private mount namespace, with `root` mounted at `MOUNT_POINT`.
+pub fn start_with_mount<'a>(node: &'a Node, root: &str) -> Daemon<'a> {
+    let (cofferd, mut command) = (node.cofferd(), clean(Path::new("unshare")));
+    let script = format!(r#"mount --bind "$0" {MOUNT_POINT} && exec "$@""#);
+    command.args(["--mount", "sh", "-c", &script, root]);
+    command.arg(cofferd.get_program()).args(cofferd.get_args());
+    Daemon::start(node, command)
 }
 
 /// Returns a clean Debian or Ubuntu root file system, or `None` if it is unavailable. Needs root.

@@ -1,1 +1,4 @@
 //! Certificates for workloads.
+
+mod servers;
+mod specs;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 
 use coffer_tests::node::{clean, is_root, own_address};
-use coffer_tests::packages::debian_image;
-use coffer_tests::{Daemon, Node, skipped, wait_until};
+use coffer_tests::packages::{MOUNT_POINT, debian_image, start_with_mount};
+use coffer_tests::{Node, skipped, wait_until};
 
 /// A script that runs the server from the root file system `$1` at the address `$2` until stdin
 /// closes. The user "app" has the password "two".
@@ -38,10 +38,6 @@ while :; do
 done
 "#;
 
-/// Where tasks see PostgreSQL's files. They cannot use the original path, because the checkout may
-/// be in `/tmp`, of which each task has its own. This directory exists on every Debian system.
-const MOUNT_POINT: &str = "/usr/games";
-
 struct Server(Child);
 
 impl Drop for Server {
@@ -49,15 +45,6 @@ impl Drop for Server {
         // `wait` closes the script's stdin first, which stops the server.
         self.0.wait().ok();
     }
-}
-
-/// Starts the daemon in a private mount namespace, with `root` mounted at `MOUNT_POINT`.
-fn start_with_mount<'a>(node: &'a Node, root: &str) -> Daemon<'a> {
-    let (cofferd, mut command) = (node.cofferd(), clean(Path::new("unshare")));
-    let script = format!(r#"mount --bind "$0" {MOUNT_POINT} && exec "$@""#);
-    command.args(["--mount", "sh", "-c", &script, root]);
-    command.arg(cofferd.get_program()).args(cofferd.get_args());
-    Daemon::start(node, command)
 }
 
 #[test]
