@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -178,6 +178,8 @@ pub mod command {
         EndCanary(super::EndCanary),
         #[prost(message, tag = "161")]
         ReportVolumes(super::NodeVolumes),
+        #[prost(message, tag = "180")]
+        Cert(super::CertAction),
     }
 }
 /// The caller that requested a command. Absent for the daemon's own commands.
@@ -461,7 +463,7 @@ pub struct Reseal {
 pub struct Resealed {
     #[prost(message, optional, tag = "3")]
     pub sealed: ::core::option::Option<Sealed>,
-    #[prost(oneof = "resealed::What", tags = "1, 2, 4")]
+    #[prost(oneof = "resealed::What", tags = "1, 2, 4, 5")]
     pub what: ::core::option::Option<resealed::What>,
 }
 /// Nested message and enum types in `Resealed`.
@@ -476,6 +478,9 @@ pub mod resealed {
         /// The key of a root CA other than the first, identified by its generation.
         #[prost(uint32, tag = "4")]
         Root(u32),
+        /// The ID of a workload key.
+        #[prost(string, tag = "5")]
+        Workload(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -486,6 +491,272 @@ pub struct VersionAt {
     pub id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub number: u32,
+}
+/// Workload certificates. `coffer_core::workload` describes the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CertAction {
+    #[prost(oneof = "cert_action::Action", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    pub action: ::core::option::Option<cert_action::Action>,
+}
+/// Nested message and enum types in `CertAction`.
+pub mod cert_action {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        Record(super::NewCert),
+        #[prost(message, tag = "2")]
+        Revoke(super::CertRevocation),
+        #[prost(string, tag = "3")]
+        Renew(::prost::alloc::string::String),
+        #[prost(message, tag = "4")]
+        Report(super::CertReports),
+        #[prost(message, tag = "5")]
+        PutProfile(super::CertProfile),
+        #[prost(string, tag = "6")]
+        RemoveProfile(::prost::alloc::string::String),
+        #[prost(message, tag = "7")]
+        Replace(super::CaReplacement),
+        #[prost(uint64, tag = "8")]
+        Advance(u64),
+        #[prost(uint64, tag = "9")]
+        Abort(u64),
+        #[prost(message, tag = "10")]
+        RequestCa(super::WorkloadKey),
+        #[prost(uint64, tag = "11")]
+        Sweep(u64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkloadPart {
+    #[prost(oneof = "workload_part::Part", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub part: ::core::option::Option<workload_part::Part>,
+}
+/// Nested message and enum types in `WorkloadPart`.
+pub mod workload_part {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(message, tag = "1")]
+        Start(super::WorkloadStart),
+        #[prost(message, tag = "2")]
+        Key(super::WorkloadKey),
+        #[prost(message, tag = "3")]
+        Profile(super::CertProfile),
+        #[prost(message, tag = "4")]
+        Record(super::CertRecord),
+        #[prost(message, tag = "5")]
+        Shared(super::SharedCert),
+        #[prost(message, tag = "6")]
+        Service(super::CertRevision),
+        #[prost(message, tag = "7")]
+        Holding(super::CertReport),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkloadStart {
+    #[prost(message, optional, tag = "1")]
+    pub authority: ::core::option::Option<CertAuthority>,
+    #[prost(string, optional, tag = "2")]
+    pub requested_key: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub revocation_index: u64,
+    #[prost(uint64, tag = "5")]
+    pub exposed_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkloadKey {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<Sealed>,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CertAuthority {
+    #[prost(message, repeated, tag = "1")]
+    pub cas: ::prost::alloc::vec::Vec<Ca>,
+    #[prost(string, tag = "2")]
+    pub active: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(bool, tag = "4")]
+    pub is_reissuing: bool,
+    /// Set while a new root is being distributed.
+    #[prost(string, optional, tag = "5")]
+    pub next: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "6")]
+    pub since_index: u64,
+    #[prost(uint64, tag = "7")]
+    pub since_secs: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ca {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub root: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub cross: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub expiry_secs: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CaReplacement {
+    #[prost(uint64, tag = "1")]
+    pub expected: u64,
+    #[prost(message, optional, tag = "2")]
+    pub root: ::core::option::Option<Ca>,
+    #[prost(message, optional, tag = "3")]
+    pub signer: ::core::option::Option<Ca>,
+    #[prost(message, repeated, tag = "4")]
+    pub keys: ::prost::alloc::vec::Vec<WorkloadKey>,
+    #[prost(bool, tag = "5")]
+    pub is_immediate: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertProfile {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub ip: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub allows_wildcards: bool,
+    #[prost(string, optional, tag = "5")]
+    pub usage: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "6")]
+    pub ttl_secs: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub max_ttl_secs: ::core::option::Option<u64>,
+    #[prost(string, tag = "8")]
+    pub common_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "9")]
+    pub trust_domain: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "10")]
+    pub per_hour: ::core::option::Option<u32>,
+    /// In a command, the version that the caller last saw.
+    #[prost(uint64, optional, tag = "11")]
+    pub version: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewCert {
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<CertRecord>,
+    /// Set for a certificate that a service's tasks share.
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<WorkloadKey>,
+    #[prost(string, tag = "3")]
+    pub leaf: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertRecord {
+    #[prost(bytes = "vec", tag = "1")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "4")]
+    pub profile: ::prost::alloc::string::String,
+    /// 0: a user. 1: service, grant. 2: service, grant, task, node. 3: ACME key, account.
+    #[prost(uint32, tag = "5")]
+    pub holder_kind: u32,
+    #[prost(string, repeated, tag = "6")]
+    pub holder: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "7")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "8")]
+    pub service: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "9")]
+    pub slot: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "10")]
+    pub hostname: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "11")]
+    pub address: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "12")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "13")]
+    pub usage: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "14")]
+    pub ttl_secs: ::core::option::Option<u64>,
+    #[prost(bytes = "vec", optional, tag = "15")]
+    pub replaces: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(uint64, tag = "16")]
+    pub profile_version: u64,
+    #[prost(uint64, tag = "17")]
+    pub issued_secs: u64,
+    #[prost(uint64, tag = "18")]
+    pub expiry_secs: u64,
+    #[prost(uint64, tag = "19")]
+    pub index: u64,
+    #[prost(message, optional, tag = "20")]
+    pub revoked: ::core::option::Option<CertRevocation>,
+    #[prost(bool, tag = "21")]
+    pub is_replaced: bool,
+    #[prost(bool, tag = "22")]
+    pub is_archived: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertRevocation {
+    #[prost(bytes = "vec", tag = "1")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub at_secs: u64,
+    #[prost(uint32, tag = "3")]
+    pub reason: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedCert {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub grant: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub leaf: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertRevision {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub changed: u64,
+    #[prost(uint64, tag = "3")]
+    pub renewed: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CertReports {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<CertReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertReport {
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub position: u32,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub serial: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    #[prost(uint64, tag = "5")]
+    pub loaded_revision: u64,
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub at_secs: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseLevel {
@@ -2084,7 +2355,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2139,6 +2410,8 @@ pub mod snapshot_record {
         Volumes(super::NodeVolumes),
         #[prost(message, tag = "64")]
         CanaryAuthor(super::CanaryAuthor),
+        #[prost(message, tag = "180")]
+        Workload(super::WorkloadPart),
     }
 }
 /// The subject that started an object's running canary.

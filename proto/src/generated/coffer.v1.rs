@@ -15617,7 +15617,7 @@ pub struct Cert {
     pub issued_at: u64,
     #[prost(uint64, tag = "7")]
     pub expires_at: u64,
-    /// `valid`, `replaced`, `overdue` (not renewed in time), `revoked` or `expired`.
+    /// `valid`, `replaced`, `overdue` (not renewed in time), `revoked`, `expired` or `untrusted`.
     #[prost(string, tag = "8")]
     pub status: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "9")]
@@ -15684,6 +15684,9 @@ pub struct TaskCertsRequest {
 pub struct TaskCertsResponse {
     #[prost(message, repeated, tag = "1")]
     pub certs: ::prost::alloc::vec::Vec<TaskCert>,
+    /// How many did not fit. Those that are not current or not loaded are listed first.
+    #[prost(uint64, tag = "2")]
+    pub omitted: u64,
 }
 /// One certificate of one task that should be running.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -26,12 +26,13 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 8] = [
+const PROTO_FILES: [&str; 9] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/peers.proto",
     "proto/proto/coffer/v1/policy.proto",
+    "proto/proto/coffer/v1/workload.proto",
     "proto/proto/docker/swarmkit/v1/ca.proto",
     "proto/proto/docker/swarmkit/v1/dispatcher.proto",
     "proto/proto/docker/swarmkit/v1/logbroker.proto",
@@ -53,7 +54,9 @@ fn every_served_service_has_a_listed_proto_file() {
     let described = PROTO_FILES.map(read).concat().to_lowercase();
     let between = |text: &str, before: &str, after: &str| -> BTreeSet<String> {
         let parts = text.split(before).skip(1);
-        parts.filter_map(|part| Some(part.split(after).next()?.to_lowercase())).collect()
+        parts
+            .filter_map(|part| Some(part.split(after).next()?.replace('_', "").to_lowercase()))
+            .collect()
     };
     let on_socket = between(&read("vault/src/api/dispatch.rs"), "answer!(", "_server::");
     let on_port = between(&read("vault/src/api/node_port.rs"), ".add_service(service!(", "Server,");

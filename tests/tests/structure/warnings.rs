@@ -9,7 +9,7 @@ use crate::tree::{assert_none, read, rust_files};
 
 #[test]
 fn every_warning_has_a_row_with_a_test() {
-    let files = ["health.rs", "health/delivery.rs", "health/raft.rs"];
+    let files = ["health.rs", "health/certificates.rs", "health/delivery.rs", "health/raft.rs"];
     let source = files.map(|file| read(&format!("vault/core/src/{file}"))).concat();
     let gone = WARNINGS.iter().filter(|row| !source.contains(row.text));
     assert_none(

@@ -101,10 +101,14 @@ impl Record {
 
     /// Returns the call's display name.
     pub fn call(&self) -> &'static str {
+        let is_about = |subject| self.attribution.detail.starts_with(subject);
         match Call::from_number(self.actor.call).map(Call::path) {
             Some(path) => path,
             None if !self.has_no_caller() => "",
             None if !self.versions.is_empty() => "canary",
+            None if is_about("issued certificate") => "certificate issued",
+            None if is_about("revoked certificate") => "certificate revoked",
+            None if is_about("workload CA") => "workload CA",
             None if self.issued.is_empty() => "audit",
             None => "certificate issued",
         }

@@ -126,7 +126,7 @@ impl Cluster {
             Kind::PendingUnlockKey => self.pending_unlock_key.as_ref().map(|one| &one.key),
             Kind::AuditKey => self.audit.key.as_ref(),
             Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
-            Kind::SecretValue | Kind::ConfigValue => None,
+            Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
 
@@ -139,7 +139,7 @@ impl Cluster {
             Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|one| &mut one.key),
             Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
-            Kind::SecretValue | Kind::ConfigValue => None,
+            Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
 

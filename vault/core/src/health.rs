@@ -1,5 +1,6 @@
 //! Turns facts about the cluster into health warnings, each with a hint on how to fix it.
 
+mod certificates;
 mod delivery;
 mod raft;
 
@@ -18,7 +19,7 @@ use crate::limits::{
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
-use crate::state::DeliveryTroubles;
+use crate::state::{CertificateTroubles, DeliveryTroubles};
 use crate::time::Timestamp;
 use crate::time::approximate;
 
@@ -121,6 +122,7 @@ pub struct Facts {
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
     pub delivery: DeliveryTroubles,
+    pub certificates: CertificateTroubles,
     /// Warnings from other managers about problems that only they can detect (see `own_warnings`).
     pub peer_warnings: Vec<Warning>,
 }
@@ -175,6 +177,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
     services(&facts.services, &mut all);
+    certificates::warn(&facts.certificates, &mut all);
     delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);
     own.extend(facts.peer_warnings.iter().cloned());
@@ -417,7 +420,7 @@ fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
 }
 
 /// Lists up to `most` names, followed by a count of the rest.
-fn first_of(names: &[String], most: usize) -> String {
+pub(crate) fn first_of(names: &[String], most: usize) -> String {
     let more = names.len().saturating_sub(most);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(", ") + &more

@@ -34,3 +34,4 @@ pub mod state;
 pub mod template;
 pub mod time;
 pub mod token_bucket;
+pub mod workload;

@@ -39,6 +39,7 @@ use crate::state::event::{Change, Event, EventAction};
 use crate::state::request::Requests;
 use crate::state::table::Table;
 use crate::time::Timestamp;
+use crate::workload::Workload;
 
 mod access;
 mod act;
@@ -67,6 +68,7 @@ mod stopping;
 mod tasks;
 mod tokens;
 mod volumes;
+mod workload;
 
 pub use cost::COST_MAX;
 pub use effects::{Effect, Effects, RightChange, Sample};
@@ -80,6 +82,9 @@ pub use secrets::Values;
 pub use tasks::Tasks;
 pub use tokens::Tokens;
 use volumes::VolumeReports;
+pub use workload::{
+    Blocker, CertificateStatus, CertificateTroubles, TaskCertificatePlan, TaskCertificateState,
+};
 
 /// The cluster state that Raft replicates to every manager.
 #[derive(Clone, Debug)]
@@ -126,6 +131,7 @@ pub struct State {
     volume_reports: VolumeReports,
     requests: Requests,
     policy: Arc<Policy>,
+    workload: Arc<Workload>,
 }
 
 impl Default for State {
@@ -156,6 +162,7 @@ impl Default for State {
             volume_reports: VolumeReports::default(),
             requests: Requests::default(),
             policy: Arc::default(),
+            workload: Arc::default(),
         }
     }
 }
@@ -167,6 +174,9 @@ struct Stamp {
     /// The identity or built-in group that issued the command, or `None` if root issued it.
     author: Option<SubjectName>,
     events: Vec<Event>,
+    /// An identity and a description for the audit log. If set, even a command without a caller is
+    /// audited.
+    audited: Option<(String, String)>,
 }
 
 impl Stamp {
@@ -205,7 +215,7 @@ impl State {
         self.index = index;
         self.clock = self.clock.max(command.at);
         let rights = self.rights(command.actor.as_ref(), self.clock);
-        let attribution =
+        let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
         let answered = command.request.and_then(|id| self.requests.answer(id));
         #[cfg(debug_assertions)]
@@ -214,7 +224,7 @@ impl State {
             return Applied { outcome: answer.clone(), events: Vec::new(), attribution };
         }
         let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
-        let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new() };
+        let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new(), audited: None };
         let canaries = self.canaries_started(&rights, &command.action);
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {
@@ -235,6 +245,13 @@ impl State {
         }
         for event in &mut stamp.events {
             event.is_by_root = is_by_root;
+        }
+        if let Some((identity, detail)) = stamp.audited {
+            let attribution = attribution.get_or_insert_default();
+            attribution.detail = detail;
+            if command.actor.is_none() {
+                attribution.identity = identity;
+            }
         }
         Applied { outcome, events: stamp.events, attribution }
     }
@@ -351,6 +368,7 @@ impl State {
             TaskChange::Forget(id) => {
                 if self.tasks.get(id).is_some_and(|task| task.status.state.has_ended()) {
                     self.tasks.remove(id);
+                    self.forget_holdings(id);
                     self.workload_index = stamp.index;
                 }
                 return;

@@ -32,6 +32,7 @@ mod services;
 pub mod stored_certificates;
 mod tokens;
 mod turns;
+mod workload;
 
 use std::io;
 use std::path::Path;
@@ -105,6 +106,7 @@ pub use roots::{
 };
 pub use secrets::{NewSecret, NextVersion, Readers};
 pub use tokens::{JoinTokenOptions, Reenrolled, TokenRefused};
+pub use workload::{CaChange, CertError, SignRequest, Signed, TaskCertificate};
 
 /// The directory for the cluster's files, inside the state directory.
 pub const CLUSTER: &str = "cluster";
@@ -234,6 +236,7 @@ pub struct Manager {
     reports: Reports,
     probes: Probes,
     controllers: Controllers,
+    signing: workload::Signing,
 }
 
 impl Manager {
@@ -317,6 +320,7 @@ impl Manager {
             reports: Reports::default(),
             probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
+            signing: workload::Signing::default(),
         })
     }
 

@@ -6,7 +6,9 @@ use coffer_os::error_chain::chain;
 use coffer_raft::ProposeError;
 use tonic::{Code, Status};
 
-use crate::manager::{AccessError, CallError, JwtLoginError, SetIssuerError, ValueError};
+use crate::manager::{
+    AccessError, CallError, CertError, JwtLoginError, SetIssuerError, ValueError,
+};
 
 /// Returns the gRPC status for a rejected command.
 pub fn of_refusal(refusal: &Refusal) -> Status {
@@ -55,6 +57,21 @@ pub fn of_manager_call(error: &CallError) -> Status {
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
         of_manager_call(&error)
+    }
+}
+
+impl From<CertError> for Status {
+    fn from(error: CertError) -> Self {
+        match error {
+            CertError::Call(error) => error.into(),
+            CertError::Sign(error) if error.is_refusal() => {
+                Self::invalid_argument(error.to_string())
+            }
+            CertError::Sign(error) => {
+                Self::failed_precondition(format!("{error}; see: coffer cert ca"))
+            }
+            CertError::Value(_) | CertError::Key(_) => Self::unavailable(chain(&error)),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ mod seat;
 mod service;
 mod settings;
 mod token;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

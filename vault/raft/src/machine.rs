@@ -298,7 +298,7 @@ impl View {
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.what == Change::CANARY);
-        let is_news = !issued.is_empty() || canary.is_some();
+        let is_news = !issued.is_empty() || canary.is_some() || attribution.is_some();
         if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::CLUSTER)) {
             let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, Versioned::current);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {

@@ -64,9 +64,9 @@ pub(super) async fn admit(
         let rights = manager.rights_now(Some(actor));
         Admission { refused: require(&rights, who).or_status().err(), rights, newest }
     };
-    // Create calls can be allowed based on local state, because they read nothing and are
+    // These calls can be allowed based on local state, because they read nothing and are
     // authorized again when they are applied.
-    if matches!(call, Call::SecretsCreate | Call::ConfigsCreate) {
+    if matches!(call, Call::SecretsCreate | Call::ConfigsCreate | Call::CertsSign) {
         let quick = judged(None);
         if quick.refused.is_none() {
             return Ok(quick);

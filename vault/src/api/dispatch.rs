@@ -7,9 +7,9 @@ use std::task::{Context, Poll};
 
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
-    access_server, audit_server, backup_server, certificates_server, configs_server, events_server,
-    nodes_server, policy_server, requests_server, roots_server, secrets_server, services_server,
-    swarm_server, tokens_server,
+    access_server, audit_server, backup_server, cert_authority_server, cert_profiles_server,
+    certificates_server, certs_server, configs_server, events_server, nodes_server, policy_server,
+    requests_server, roots_server, secrets_server, services_server, swarm_server, tokens_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -49,6 +49,11 @@ impl Service<Request<Body>> for Dispatch {
             tokens_server::SERVICE_NAME => answer!(tokens_server::TokensServer),
             certificates_server::SERVICE_NAME => {
                 answer!(certificates_server::CertificatesServer)
+            }
+            certs_server::SERVICE_NAME => answer!(certs_server::CertsServer),
+            cert_profiles_server::SERVICE_NAME => answer!(cert_profiles_server::CertProfilesServer),
+            cert_authority_server::SERVICE_NAME => {
+                answer!(cert_authority_server::CertAuthorityServer)
             }
             roots_server::SERVICE_NAME => answer!(roots_server::RootsServer),
             requests_server::SERVICE_NAME => answer!(requests_server::RequestsServer),

@@ -9,7 +9,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::schedule::{ServiceTroubles, troubles};
-use coffer_core::state::{DeliveryTroubles, State};
+use coffer_core::state::{CertificateTroubles, DeliveryTroubles, State};
 use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
@@ -48,6 +48,7 @@ impl ClusterHealth {
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
+        health.facts.certificates = health.view.state.certificate_troubles(clock::now().secs());
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
@@ -130,6 +131,7 @@ impl ClusterHealth {
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),
             delivery: DeliveryTroubles::default(),
+            certificates: CertificateTroubles::default(),
             peer_warnings: reported_warnings(answers),
         };
         Self { view, standing, managers, facts }

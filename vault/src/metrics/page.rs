@@ -49,6 +49,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         members(&mut text, &health.managers);
         disk(&mut text, &manager, &health);
         state_gauges(&mut text, &health);
+        workload_certificates(&mut text, &health);
         audit(&mut text, &health);
         warning_gauges(&mut text, &health);
         controllers(&mut text, &manager);
@@ -357,6 +358,17 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             (&[("state", "unknown")], of_status(NodeStatus::Unknown)),
         ],
     );
+}
+
+fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let (workload, troubles) = (health.view.state.workload(), &health.facts.certificates);
+    let family = of("coffer_workload_certificates", "Workload certificates that have not expired.");
+    text.gauge(family, count(workload.records.unexpired_count()));
+    let family = of(
+        "coffer_workload_renewals_failing",
+        "Services and outside certificates whose renewal or reload has failed or is overdue.",
+    );
+    text.gauge(family, count(troubles.failing.len() + troubles.overdue.len()));
 }
 
 fn warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {

@@ -65,7 +65,10 @@ fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> Strin
 
 /// Returns whether the record describes an action by the cluster itself rather than by a caller.
 fn has_no_caller(record: &AuditRecord) -> bool {
-    matches!(record.call.as_str(), "audit" | "canary" | "certificate issued")
+    matches!(
+        record.call.as_str(),
+        "audit" | "canary" | "certificate issued" | "certificate revoked" | "workload CA"
+    )
 }
 
 /// Returns whether the caller was remote, in which case its UID and PID are unknown.

@@ -152,6 +152,7 @@ mod tests {
                 reached: TaskState::Assigned,
                 versions: Vec::new(),
                 seen: 0,
+                certificates_revision: 0,
             })
         });
         assert!(Arc::ptr_eq(&one.spec.unwrap(), &other.spec.unwrap()));

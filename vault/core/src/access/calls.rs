@@ -3,8 +3,8 @@
 //! For users, the table gives only the minimum right that a call requires. Access to specific names
 //! is checked later, against the command or the results.
 
-use super::role::Kind::{Access, Audit, Cluster, Config, Node, Secret, Service};
-use super::role::Verb::{Read, Remove, See, Write};
+use super::role::Kind::{Access, Audit, Cert, Cluster, Config, Node, Secret, Service};
+use super::role::Verb::{Read, Remove, See, Use, Write};
 use super::role::{Kind, Verb};
 
 /// The kind of caller.
@@ -64,6 +64,7 @@ pub enum CallRule {
 const ALL_SECRETS: CallRule = CallRule::Root("it exposes or replaces every secret in the cluster");
 const ROOT_CERTIFICATE: CallRule =
     CallRule::Admin("the root certificate decides which nodes are managers");
+const WORKLOAD_CA: CallRule = CallRule::Admin("the workload CA can sign any name");
 const SETTINGS: CallRule =
     CallRule::Admin("autolock and the other settings apply to the whole swarm");
 const UNLOCK_KEY: CallRule = CallRule::Admin("the unlock key decrypts the managers' disks");
@@ -155,6 +156,20 @@ calls! {
     RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Right(See, Cluster);
     RootsAbort = 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE;
     RootsSignBy = 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE;
+    CertsSign = 420, "/coffer.v1.Certs/Sign", CallRule::Right(Use, Cert);
+    CertsList = 421, "/coffer.v1.Certs/List", CallRule::Right(See, Cert);
+    CertsInspect = 422, "/coffer.v1.Certs/Inspect", CallRule::Right(See, Cert);
+    CertsRevoke = 423, "/coffer.v1.Certs/Revoke", CallRule::Right(Remove, Cert);
+    CertsRenew = 424, "/coffer.v1.Certs/Renew", CallRule::Right(Write, Service);
+    CertsTasks = 425, "/coffer.v1.Certs/Tasks", CallRule::Right(See, Service);
+    CertProfilesPut = 426, "/coffer.v1.CertProfiles/Put", CallRule::Right(Write, Cert);
+    CertProfilesList = 427, "/coffer.v1.CertProfiles/List", CallRule::Right(See, Cert);
+    CertProfilesRemove = 428, "/coffer.v1.CertProfiles/Remove", CallRule::Right(Write, Cert);
+    CertAuthorityRoots = 429, "/coffer.v1.CertAuthority/Roots", CallRule::Authenticated;
+    CertAuthorityStatus = 430, "/coffer.v1.CertAuthority/Status", CallRule::Right(See, Cert);
+    CertAuthorityRotate = 431, "/coffer.v1.CertAuthority/Rotate", WORKLOAD_CA;
+    CertAuthorityRequest = 432, "/coffer.v1.CertAuthority/Request", WORKLOAD_CA;
+    CertAuthorityImport = 433, "/coffer.v1.CertAuthority/Import", WORKLOAD_CA;
     ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
     ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
     ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);

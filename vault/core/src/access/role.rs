@@ -57,7 +57,7 @@ words!(
 words!(
     /// The kind of object that a right applies to.
     Kind, "kind": Secret "secret", Config "config", Service "service", Node "node", Cluster "cluster",
-    Access "access", Audit "audit"
+    Access "access", Audit "audit", Cert "cert"
 );
 
 words!(
@@ -70,7 +70,7 @@ impl Kind {
     /// Returns whether rights on this kind can be limited to specific names.
     pub fn has_names(self) -> bool {
         match self {
-            Self::Secret | Self::Config | Self::Service | Self::Access => true,
+            Self::Secret | Self::Config | Self::Service | Self::Access | Self::Cert => true,
             Self::Node | Self::Cluster | Self::Audit => false,
         }
     }
@@ -88,13 +88,13 @@ impl From<Class> for Kind {
 impl Role {
     /// Returns whether the role allows an action on this kind of object.
     pub fn has(self, verb: Verb, kind: Kind) -> bool {
-        let [secret, config, service, node, cluster, access, audit] = match self {
-            Self::Reader => ["sr", "sr", "", "", "", "", ""],
-            Self::Deployer => ["su", "sruwx", "srwx", "s", "s", "", ""],
-            Self::Developer => ["sruwx", "sruwx", "srwx", "s", "s", "", ""],
-            Self::Operator => ["s", "s", "srw", "swx", "s", "", "r"],
-            Self::Auditor => ["s", "s", "s", "s", "s", "s", "r"],
-            Self::Admin => ["sruwx", "sruwx", "srwx", "swx", "sw", "sw", "r"],
+        let [secret, config, service, node, cluster, access, audit, cert] = match self {
+            Self::Reader => ["sr", "sr", "", "", "", "", "", ""],
+            Self::Deployer => ["su", "sruwx", "srwx", "s", "s", "", "", "sux"],
+            Self::Developer => ["sruwx", "sruwx", "srwx", "s", "s", "", "", "sux"],
+            Self::Operator => ["s", "s", "srw", "swx", "s", "", "r", "s"],
+            Self::Auditor => ["s", "s", "s", "s", "s", "s", "r", "s"],
+            Self::Admin => ["sruwx", "sruwx", "srwx", "swx", "sw", "sw", "r", "suwx"],
         };
         let verbs = match kind {
             Kind::Secret => secret,
@@ -104,6 +104,7 @@ impl Role {
             Kind::Cluster => cluster,
             Kind::Access => access,
             Kind::Audit => audit,
+            Kind::Cert => cert,
         };
         verbs.as_bytes().contains(match verb {
             Verb::See => &b's',

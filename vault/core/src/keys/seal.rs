@@ -45,6 +45,8 @@ pub enum SealedAt {
     Own(Kind),
     /// A root CA key.
     Root(Generation),
+    /// A key of the workload CA or of a service's certificate.
+    Workload(ObjectId),
 }
 
 /// An unencrypted value. It deliberately does not implement `Debug`, `Clone` or `PartialEq`.
@@ -101,6 +103,7 @@ pub enum Kind {
     ApiRootKey,
     AuditKey,
     PendingUnlockKey,
+    WorkloadKey,
 }
 
 impl Kind {
@@ -135,6 +138,7 @@ impl Kind {
             Self::ApiRootKey => 7,
             Self::AuditKey => 8,
             Self::PendingUnlockKey => 9,
+            Self::WorkloadKey => 10,
         }
     }
 }

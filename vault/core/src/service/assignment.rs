@@ -33,6 +33,8 @@ pub struct Assignment {
     pub versions: Vec<Option<u32>>,
     /// The log index of the latest secret or config change that is reflected in this assignment.
     pub seen: u64,
+    /// The log index of the last event after which the task must ask for its certificates again.
+    pub certificates_revision: u64,
 }
 
 /// All tasks assigned to one node.
@@ -67,6 +69,7 @@ impl Assignment {
     pub fn is_unchanged_from(&self, before: &Self) -> bool {
         (&self.spec, &self.facts, self.desired, &self.versions, self.seen)
             == (&before.spec, &before.facts, before.desired, &before.versions, before.seen)
+            && self.certificates_revision == before.certificates_revision
     }
 }
 

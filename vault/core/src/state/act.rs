@@ -18,6 +18,7 @@ impl State {
             Action::Node(action) => self.act_on_node(stamp, action),
             Action::Keys(action) => self.act_on_keys(stamp, action),
             Action::Cluster(action) => self.act_on_cluster(stamp, action),
+            Action::Cert(action) => self.act_on_cert(stamp, action),
             Action::Audit(step) => self.audit_step(step),
             Action::Access(step) => self.change_access(&step),
         }

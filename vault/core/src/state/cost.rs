@@ -8,6 +8,7 @@ use super::State;
 use crate::access::PolicyChange;
 use crate::id::ObjectId;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
+use crate::workload::CertAction;
 
 /// The maximum cost. One unit is roughly the cost of creating a small secret.
 pub const COST_MAX: u16 = 256;
@@ -38,6 +39,8 @@ impl State {
                 | SecretAction::EndCanary(_),
             ) => of_values(),
             Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
+            Action::Cert(CertAction::Record(record, _)) => record.request.names.len(),
+            Action::Cert(CertAction::Report(_, reports)) => reports.len(),
             Action::Service(ServiceAction::ChangeTasks(changes)) => {
                 changes.len().saturating_mul(UNITS_PER_SERVICE)
             }
@@ -52,6 +55,9 @@ impl State {
                 | ServiceAction::Update(_)
                 | ServiceAction::Rollback(..)
                 | ServiceAction::Remove(_),
+            )
+            | Action::Cert(
+                CertAction::Sweep(_) | CertAction::Renew(_) | CertAction::RemoveProfile(_),
             )
             | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,

@@ -145,7 +145,7 @@ impl State {
             Kind::Secret => Some(sample(self.secrets(), change)),
             Kind::Config => Some(sample(self.configs(), change)),
             Kind::Service => Some(sample(self.services(), change)),
-            Kind::Node | Kind::Cluster | Kind::Access | Kind::Audit => None,
+            Kind::Node | Kind::Cluster | Kind::Access | Kind::Audit | Kind::Cert => None,
         }
     }
 }

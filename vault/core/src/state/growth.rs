@@ -115,6 +115,7 @@ impl State {
             | Action::Node(_)
             | Action::Keys(_)
             | Action::Cluster(_)
+            | Action::Cert(_)
             | Action::Access(_)
             | Action::Audit(_) => Growth::default(),
         }

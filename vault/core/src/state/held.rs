@@ -114,6 +114,10 @@ impl State {
             reached,
             versions: versions.collect(),
             seen: self.changed_last(grants),
+            certificates_revision: spec
+                .as_ref()
+                .filter(|spec| !spec.certificates.is_empty())
+                .map_or(0, |_| self.workload.revision_of(task.service)),
             spec,
         }
     }

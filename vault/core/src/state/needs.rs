@@ -39,6 +39,7 @@ impl State {
                 | ClusterAction::CreateToken(_)
                 | ClusterAction::RevokeToken(_),
             ) => RequiredRight::to_add_workers().into(),
+            Action::Cert(action) => self.needs_of_cert(action),
             Action::Access(step) => self.policy.needs(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
@@ -85,7 +86,7 @@ impl State {
         match action {
             ServiceAction::Create(_, spec) => {
                 let own = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
-                let grants = on_grants(Verb::Use, &spec.task.grants);
+                let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
                 [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
             }
             ServiceAction::Update(update) => {
@@ -160,6 +161,7 @@ impl State {
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
+            needs.extend(on_certificates(next).chain(on_certificates(&known.spec)));
             // Other containers can reach this one by its hostname, so changing the hostname
             // requires the same rights as joining its networks again.
             let is_renamed =
@@ -203,6 +205,12 @@ fn on_service(verb: Verb, service: &Service) -> RequiredRight {
 /// in the grant, because a grant is rejected if that name differs from the object's.
 fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight> {
     grants.iter().map(move |grant| RequiredRight::new(verb, grant.class, grant.name.shared()))
+}
+
+/// Returns the rights required for a service's certificates.
+pub(super) fn on_certificates(spec: &ServiceSpec) -> impl Iterator<Item = RequiredRight> {
+    let grants = spec.task.certificates.iter();
+    grants.flat_map(|grant| RequiredRight::to_certify(&grant.profile, Some(spec.name.as_str())))
 }
 
 /// Returns the rights required to attach a service to networks. A container on a network can claim

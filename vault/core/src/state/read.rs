@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster::pending_actions::PendingActions;
 use crate::feature::Level;
 use crate::id::{NodeId, ObjectId};
-use crate::keys::seal::{Epoch, KeyDigest};
+use crate::keys::seal::{Epoch, KeyDigest, SealContext, Sealed, SealedAt};
 use crate::node::Node;
 use crate::secret::driver::Driver;
 use crate::secret::{Class, Versioned};
@@ -16,6 +16,7 @@ use crate::service::Service;
 use crate::state::request::Requests;
 use crate::state::table::Table;
 use crate::time::Timestamp;
+use crate::workload::Workload;
 
 impl State {
     /// Returns the index of the last applied entry.
@@ -148,10 +149,18 @@ impl State {
         services.chain([self.nodes.label_bytes()]).fold(self.memory_bytes(), u64::saturating_add)
     }
 
+    /// Returns all sealed values other than secrets and configs, with their locations and contexts.
+    pub fn own_sealed(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
+        self.cluster.iter().flat_map(|cluster| {
+            cluster.own().chain(self.workload.keys.iter().map(|(id, key)| {
+                (SealedAt::Workload(*id), Workload::seal_context(cluster.id, *id), &key.sealed)
+            }))
+        })
+    }
+
     /// Counts the values sealed under older epochs, which a rotation still has to re-encrypt.
     pub fn sealed_before(&self, epoch: Epoch) -> u64 {
-        let own = self.cluster.iter().flat_map(|cluster| cluster.own());
-        let own = own.filter(|(_, _, sealed)| sealed.epoch < epoch).count();
+        let own = self.own_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
         let own = u64::try_from(own).unwrap_or(u64::MAX);
         let values =
             self.secrets.sealed_before(epoch).saturating_add(self.configs.sealed_before(epoch));

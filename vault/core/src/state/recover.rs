@@ -26,6 +26,7 @@ impl State {
         self.removed.remove(&node.id);
         self.nodes = Members::default();
         self.volume_reports = VolumeReports::default();
+        self.workload_mut().holdings.clear();
         self.nodes.insert(Node { meta, ..node });
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());

@@ -21,6 +21,7 @@ use crate::service::volume::VolumeReport;
 use crate::state::command::Outcome;
 use crate::state::request::RequestId;
 use crate::time::Timestamp;
+use crate::workload::Workload;
 
 /// A builder that receives a snapshot's records one at a time.
 pub struct StateBuilder(State);
@@ -131,6 +132,11 @@ impl StateBuilder {
     /// Returns the policy for the caller to fill in.
     pub fn policy(&mut self) -> &mut Policy {
         Arc::make_mut(&mut self.0.policy)
+    }
+
+    /// Returns the state of workload certificates for the caller to fill in.
+    pub fn workload(&mut self) -> &mut Workload {
+        self.0.workload_mut()
     }
 
     /// Restores a task.

@@ -406,12 +406,20 @@ impl State {
                     // Look up the key by generation. The root CA may have been rotated in the
                     // meantime, and the new root's key must not be overwritten.
                     SealedAt::Root(generation) => cluster.root_key_mut(generation),
-                    SealedAt::Own(Kind::RootKey) | SealedAt::Version(..) => None,
+                    SealedAt::Own(Kind::RootKey)
+                    | SealedAt::Version(..)
+                    | SealedAt::Workload(_) => None,
                     SealedAt::Own(kind) => cluster.sealed_mut(kind),
                 };
                 if let Some(own) = own.filter(|own| own.epoch < sealed.epoch) {
                     *own = sealed;
                     self.cluster = Some(Arc::new(cluster));
+                }
+            }
+            SealedAt::Workload(id) => {
+                let key = self.workload_mut().keys.get_mut(&id);
+                if let Some(key) = key.filter(|key| key.sealed.epoch < sealed.epoch) {
+                    key.sealed = sealed;
                 }
             }
             SealedAt::Version(class, id, number) => {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::needs::on_certificates;
 use super::{Stamp, State, no_version, not_found};
 use crate::access::{SubjectName, Verb};
 use crate::id::{ObjectId, ServiceId, TaskId};
@@ -11,7 +12,8 @@ use crate::name::Named;
 use crate::secret::{Class, Meta, VersionRef, Versioned};
 use crate::service::task::Task;
 use crate::service::{
-    Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
+    Cause, CertificateGrant, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec,
+    TaskSpec, Update,
 };
 use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
 use crate::state::event::{EventAction, changes_of_service};
@@ -32,6 +34,7 @@ impl State {
             let name = service.spec.name.to_string();
             return Err(Refusal::NameTaken { kind: ObjectKind::Service, name });
         }
+        self.require_certifiable(&service.spec)?;
         let spec = self.resolve_grants(service.spec)?;
         self.put_service(stamp, EventAction::Create, Service { spec, ..service });
         Ok(Outcome::Created(vec![id.object()]))
@@ -112,6 +115,10 @@ impl State {
         cause: Cause,
         message: String,
     ) -> Result<Service, Refusal> {
+        // A service can still be scaled after its profile was narrowed.
+        if spec.task.certificates != service.spec.task.certificates {
+            self.require_certifiable(&spec)?;
+        }
         let spec = self.resolve_grants(spec)?;
         let mut known = service.former.clone();
         known.insert(service.spec_index, Arc::clone(&service.spec.task));
@@ -202,6 +209,7 @@ impl State {
             changes,
         );
         self.services.insert(id.object(), Arc::new(service));
+        self.drop_unused_certificates(id);
         self.workload_index = stamp.index;
     }
 
@@ -220,6 +228,7 @@ impl State {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
         self.forget_grants(&service);
+        self.drop_unused_certificates(id);
         let name = service.spec.name.as_str();
         stamp.event(ObjectKind::Service, EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
@@ -297,16 +306,18 @@ impl State {
     fn author_without_right(
         &self,
         service: &Service,
-        back: &TaskSpec,
+        back: &ServiceSpec,
         now: Timestamp,
     ) -> Option<SubjectName> {
         let author = service.changed_by.clone()?;
         let rights = self.policy.rights_of_subject(&author, now);
         let has: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
-        let mut regained = back.grants.iter().filter(|grant| !has.contains(&grant.object));
-        regained
-            .any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()))
-            .then_some(author)
+        let mut regained = back.task.grants.iter().filter(|grant| !has.contains(&grant.object));
+        let lacks_value =
+            regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
+        let lacks_profile = back.task.certificates != service.spec.task.certificates
+            && on_certificates(back).any(|need| rights.require(&need).is_err());
+        (lacks_value || lacks_profile).then_some(author)
     }
 
     /// Rolls a failed update back to the previous spec. A rollback is never itself rolled back. If
@@ -325,7 +336,7 @@ impl State {
             let why = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
             return paused(stamp, service, update, task, why);
         }
-        if let Some(author) = self.author_without_right(&service, &back.task, stamp.at) {
+        if let Some(author) = self.author_without_right(&service, &back, stamp.at) {
             let why = format!(
                 "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );
@@ -356,7 +367,8 @@ impl State {
 /// removed secret simply by failing and triggering a rollback.
 fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
-        spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object).collect()
+        let secrets = spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object);
+        secrets.chain(spec.certificates.iter().map(CertificateGrant::digest)).collect()
     };
     let (before, after) = (secrets(before), secrets(after));
     after.len() < before.len() && after.is_subset(&before)

@@ -204,7 +204,10 @@ fn next_batch(
     let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
     let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
     let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
-    for (what, context, sealed) in cluster.own().filter(|(.., sealed)| sealed.epoch < newest) {
+    for (what, context, sealed) in state.own_sealed().filter(|(.., sealed)| sealed.epoch < newest) {
+        if batch.bytes >= RESEAL_BATCH_BYTES {
+            return Ok(batch.values);
+        }
         batch.add(what, &context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {

@@ -31,7 +31,7 @@ use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
-    needed, root, seat, service, token,
+    needed, root, seat, service, token, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -118,6 +118,7 @@ fn action_to(action: &Action) -> Stored {
         Action::Node(action) => node_action_to(action),
         Action::Keys(action) => keys_action_to(action),
         Action::Cluster(action) => cluster_action_to(action),
+        Action::Cert(action) => Stored::Cert(workload::action_to(action)),
         Action::Audit(step) => audit::step_to(step),
         Action::Access(step) => Stored::Access(access::step_to(step)),
     }
@@ -316,6 +317,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             class_from(rotate.class)?,
             all(rotate.versions, new_version_from)?,
         )),
+        Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,
         Stored::EndCanary(end) => {
@@ -505,6 +507,7 @@ fn resealed_to(value: &Resealed) -> stored::Resealed {
         }
         SealedAt::Own(kind) => What::Own(u32::from(kind.number())),
         SealedAt::Root(generation) => What::Root(generation.0),
+        SealedAt::Workload(id) => What::Workload(id.to_string()),
     };
     stored::Resealed { what: Some(what), sealed: Some(sealed_to(&value.sealed)) }
 }
@@ -516,6 +519,7 @@ fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
             SealedAt::Version(class_from(at.class)?, ObjectId::parse(&at.id)?, at.number)
         }
         What::Root(generation) => SealedAt::Root(Generation(generation)),
+        What::Workload(id) => SealedAt::Workload(ObjectId::parse(&id)?),
         What::Own(number) => {
             let own = Kind::OWN.into_iter().find(|kind| u32::from(kind.number()) == number);
             SealedAt::Own(own.ok_or(CodecError::Range { field: "kind" })?)

@@ -16,6 +16,7 @@ use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
 use crate::service::task::TaskState;
 use crate::service::volume::VolumeReport;
+use crate::workload::CertAction;
 use crate::{access, audit};
 
 /// A change to the state. Values are sealed and IDs are chosen before an action is proposed.
@@ -26,6 +27,7 @@ pub enum Action {
     Node(NodeAction),
     Keys(KeysAction),
     Cluster(ClusterAction),
+    Cert(CertAction),
     /// Publishes the head of a manager's audit hash chain, or sets the key that signs these heads.
     Audit(audit::AuditChange),
     /// A change to identities or their permissions.
@@ -172,7 +174,10 @@ impl Action {
             Self::Cluster(ClusterAction::ForceNewCluster(id)) => vec![id.object()],
             Self::Cluster(ClusterAction::CreateToken(new)) => vec![new.id.object()],
             Self::Cluster(ClusterAction::RevokeToken(id)) => vec![id.object()],
-            Self::Cluster(_) | Self::Keys(_) | Self::Access(_) | Self::Audit(_) => Vec::new(),
+            Self::Cert(CertAction::Renew(id)) => vec![id.object()],
+            Self::Cluster(_) | Self::Cert(_) | Self::Keys(_) | Self::Access(_) | Self::Audit(_) => {
+                Vec::new()
+            }
         }
     }
 }

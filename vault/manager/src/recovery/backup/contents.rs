@@ -160,7 +160,7 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
         values += 1;
         Ok::<_, OpenError>(())
     };
-    for (_, context, sealed) in cluster.own() {
+    for (_, context, sealed) in state.own_sealed() {
         open(&context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {

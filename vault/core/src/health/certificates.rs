@@ -1,0 +1,52 @@
+//! Warnings about workload certificates and their CA.
+
+use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Warning, first_of, warning};
+use crate::state::CertificateTroubles;
+use crate::time::approximate;
+
+/// Adds the warnings. None is urgent, because the cluster itself does not use these certificates.
+pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
+    if let Some(first) = troubles.failing.first() {
+        let named = first_of(&troubles.failing, SERVICES_SHOWN);
+        all.push(warning(
+            false,
+            format!("certificates of these services are not being renewed or reloaded: {named}"),
+            format!("see why, and when they expire: coffer cert ps {first}"),
+        ));
+    }
+    if !troubles.overdue.is_empty() {
+        let names: Vec<_> = troubles.overdue.iter().map(|(_, name)| name.clone()).collect();
+        let named = first_of(&names, CERTIFICATES_SHOWN);
+        all.push(warning(
+            false,
+            format!("certificates for these names expire soon and have not been renewed: {named}"),
+            "find their holders with coffer cert ls; then renew them, or revoke those that are no longer needed",
+        ));
+    }
+    if let Some(left) = troubles.ca_left_secs {
+        let when = if left == 0 {
+            "has expired".to_owned()
+        } else {
+            format!("expires in {}", approximate(left))
+        };
+        all.push(warning(
+            false,
+            format!("the signing CA for workloads {when}"),
+            "install a new one with coffer cert ca import, or run: coffer cert ca rotate --root",
+        ));
+    }
+    if troubles.is_ca_known_to_former {
+        all.push(warning(
+            false,
+            "anyone with a former manager's disk can sign certificates for workloads",
+            "complete a rotation (coffer cert ca rotate --root), or import a new CA and have the old one revoked",
+        ));
+    }
+    if troubles.is_rotation_stalled {
+        all.push(warning(
+            false,
+            "a new root for workloads has been waiting for over a day",
+            "see what it is waiting for: coffer cert ca",
+        ));
+    }
+}

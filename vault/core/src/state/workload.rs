@@ -1,0 +1,367 @@
+//! Applies changes to the workload CA, its profiles and its certificates.
+
+mod progress;
+mod tasks;
+
+use std::sync::Arc;
+
+use coffer_pki::workload::{Reason, Revocation, Serial};
+
+use super::command::{ObjectKind, Outcome, Refusal};
+use super::{Stamp, State, not_found};
+use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
+use crate::health::first_of;
+use crate::id::{ObjectId, ServiceId};
+use crate::keys::seal::Sealed;
+use crate::time::Timestamp;
+use crate::workload::limits::PROFILES_MAX;
+use crate::workload::{
+    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Phase, Profile, Record,
+    Replacement, SharedCertificate, StoredKey, Workload,
+};
+pub use progress::{Blocker, CertificateStatus, CertificateTroubles};
+pub use tasks::{TaskCertificatePlan, TaskCertificateState};
+
+/// The number of services that an error lists.
+const SERVICES_SHOWN: usize = 5;
+
+impl RequiredRight {
+    /// Returns the rights required to get a certificate from a profile, for a service if one is
+    /// given. The `default` profile is open to everyone who may use the service's name.
+    pub fn to_certify<'a>(
+        profile: &'a str,
+        service: Option<&'a str>,
+    ) -> impl Iterator<Item = Self> {
+        let profile = (profile != DEFAULT_PROFILE || service.is_none()).then_some(profile);
+        profile.into_iter().chain(service).map(|name| Self::new(Verb::Use, Kind::Cert, name))
+    }
+}
+
+impl Stamp {
+    /// Describes a certificate in the audit record. A record without a caller counts against the
+    /// owner's share of the audit log.
+    fn audit_certificate(&mut self, request: &CertificateRequest, detail: String) {
+        let owner = Some(request.owner.clone()).filter(|owner| !owner.is_empty());
+        self.audited = Some((owner.or_else(|| request.account()).unwrap_or_default(), detail));
+    }
+
+    fn audit(&mut self, detail: String) {
+        self.audited = Some((String::new(), detail));
+    }
+}
+
+impl State {
+    /// Returns the state of workload certificates.
+    pub fn workload(&self) -> &Workload {
+        &self.workload
+    }
+
+    pub(super) fn workload_mut(&mut self) -> &mut Workload {
+        Arc::make_mut(&mut self.workload)
+    }
+
+    pub(super) fn needs_of_cert(&self, action: &CertAction) -> Vec<RequiredRight> {
+        match action {
+            CertAction::Record(record, None) if record.request.holder == Holder::User => {
+                let CertificateRequest { profile, variables, .. } = &record.request;
+                RequiredRight::to_certify(profile, variables.service.as_deref()).collect()
+            }
+            CertAction::Revoke(serial, _) => {
+                let scope = self.workload.certificate(*serial).map(|one| one.request.scope());
+                Vec::from_iter(scope.map(|name| RequiredRight::new(Verb::Remove, Kind::Cert, name)))
+            }
+            CertAction::Renew(id) => {
+                vec![RequiredRight::new(Verb::Write, Kind::Service, self.holder_name(*id))]
+            }
+            CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
+                let why = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).to(why)]
+            }
+            CertAction::Record(..)
+            | CertAction::Report(..)
+            | CertAction::Replace(_)
+            | CertAction::Advance(_)
+            | CertAction::Abort(_)
+            | CertAction::RequestCa(..)
+            | CertAction::Sweep(_) => vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)],
+        }
+    }
+
+    pub(super) fn act_on_cert(
+        &mut self,
+        stamp: &mut Stamp,
+        action: CertAction,
+    ) -> Result<Outcome, Refusal> {
+        match action {
+            CertAction::Record(record, None) => self.record_certificate(stamp, *record)?,
+            CertAction::Record(record, Some((shared, key))) => {
+                self.record_shared(stamp, *record, shared, key)?;
+            }
+            CertAction::Revoke(serial, reason) => self.revoke_certificate(stamp, serial, reason)?,
+            CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
+            CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
+            CertAction::PutProfile(profile, seen) => self.put_profile(stamp, *profile, seen)?,
+            CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
+            CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
+            CertAction::Advance(version) => {
+                let next = self.authority_at(version)?.advanced(stamp.index);
+                self.set_authority(stamp, next);
+            }
+            CertAction::Abort(version) => {
+                let next = self.authority_at(version)?.with_active_root_only(stamp.index);
+                self.set_authority(stamp, next);
+            }
+            CertAction::RequestCa(id, key) if self.workload.requested_key.is_none() => {
+                self.put_workload_key(id, key)?;
+                self.workload_mut().requested_key = Some(id);
+            }
+            CertAction::RequestCa(..) => {}
+            CertAction::Sweep(now_secs) => {
+                self.workload_mut().records.sweep(now_secs);
+                self.drop_unused_signers();
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Stores a key. It must be sealed with the current data key.
+    pub(super) fn put_workload_key(&mut self, id: ObjectId, sealed: Sealed) -> Result<(), Refusal> {
+        self.require_current_epoch(&sealed)?;
+        let key = StoredKey { sealed, index: self.index };
+        self.workload_mut().keys.insert(id, key);
+        Ok(())
+    }
+
+    fn require_current_epoch(&self, sealed: &Sealed) -> Result<(), Refusal> {
+        if sealed.epoch == self.epoch { Ok(()) } else { Err(Refusal::OldKey) }
+    }
+
+    /// Records a certificate if it is still allowed. If the CA or the profile has changed since it
+    /// was signed, the refusal tells the manager to sign again.
+    pub(super) fn record_certificate(
+        &mut self,
+        stamp: &mut Stamp,
+        record: Record,
+    ) -> Result<(), Refusal> {
+        let Record { request, serial, .. } = &record;
+        let profile = self.workload.profile(&request.profile)?;
+        profile.allow(request)?;
+        if let Holder::Task { task, node, .. } = request.holder {
+            self.task_on(node, task)?;
+        }
+        let is_current =
+            self.workload.authority.as_ref().is_some_and(|ca| ca.active == record.issuer)
+                && profile.version == record.profile_version;
+        if !is_current || self.workload.certificate(*serial).is_some() {
+            return Err(Refusal::NumberTaken);
+        }
+        self.workload.records.require_room(&record)?;
+        let until = Timestamp::from_nanos(record.expiry_secs.saturating_mul(1_000_000_000));
+        stamp.audit_certificate(
+            request,
+            format!(
+                "issued certificate {serial} to {} from profile {} until {} for {}",
+                request.holder_name(),
+                request.profile,
+                until.to_second(),
+                request.names_text()
+            ),
+        );
+        let records = &mut self.workload_mut().records;
+        if let Some(replaced) = request.replaces {
+            records.update(replaced, |old| old.is_replaced = true);
+        }
+        records.insert(Record { index: stamp.index, ..record });
+        Ok(())
+    }
+
+    /// Records a service's shared certificate, unless another manager has renewed it first.
+    fn record_shared(
+        &mut self,
+        stamp: &mut Stamp,
+        record: Record,
+        shared: SharedCertificate,
+        key: Sealed,
+    ) -> Result<(), Refusal> {
+        let Holder::Service { service, grant } = record.request.holder else {
+            return Err(Refusal::OutOfSequence);
+        };
+        let old = self.workload.shared.get(&(service, grant)).cloned();
+        let is_granted = self.certificate_grants(service).contains(&grant);
+        if !is_granted || old.as_ref().map(|old| old.serial) != record.request.replaces {
+            return Err(Refusal::NumberTaken);
+        }
+        self.require_current_epoch(&key)?;
+        self.record_certificate(stamp, record)?;
+        self.put_workload_key(shared.key, key)?;
+        let workload = self.workload_mut();
+        if let Some(old) = old {
+            workload.keys.remove(&old.key);
+        }
+        workload.shared.insert((service, grant), Arc::new(shared));
+        Ok(())
+    }
+
+    pub(super) fn revoke_certificate(
+        &mut self,
+        stamp: &mut Stamp,
+        serial: Serial,
+        reason: Reason,
+    ) -> Result<(), Refusal> {
+        let missing = || RefusalKind::NotFound.because(format!("certificate {serial} not found"));
+        let record = self.workload.certificate(serial).cloned().ok_or_else(missing)?;
+        if record.revoked.is_some() {
+            let text = format!("certificate {serial} is already revoked");
+            return Err(RefusalKind::Invalid.because(text).into());
+        }
+        let request = &record.request;
+        let (holder, names) = (request.holder_name(), request.names_text());
+        let detail =
+            format!("revoked certificate {serial} of {holder} ({}) for {names}", reason.as_str());
+        stamp.audit_certificate(request, detail);
+        let revoked = Some(Revocation { serial, at_secs: stamp.at.secs(), reason });
+        self.workload_mut().records.update(serial, |record| record.revoked = revoked);
+        self.workload_mut().revocation_index = stamp.index;
+        let service = request.holder.service();
+        if let Some(id) = service.filter(|id| self.services.get(id.object()).is_some()) {
+            self.workload_mut().services.entry(id).or_default().changed = stamp.index;
+            self.delivery_index = stamp.index;
+        }
+        Ok(())
+    }
+
+    fn renew_certificates(&mut self, stamp: &Stamp, id: ServiceId) -> Result<(), Refusal> {
+        let service = self.services.get(id.object());
+        let spec = &service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?.spec;
+        if spec.task.certificates.is_empty() {
+            let name = &spec.name;
+            let text = format!(
+                "{name} has no certificates; add one: coffer service update --cert-add NAME {name}"
+            );
+            return Err(RefusalKind::Invalid.because(text).into());
+        }
+        let revision = self.workload_mut().services.entry(id).or_default();
+        (revision.changed, revision.renewed) = (stamp.index, stamp.index);
+        self.delivery_index = stamp.index;
+        Ok(())
+    }
+
+    fn put_profile(
+        &mut self,
+        stamp: &mut Stamp,
+        mut profile: Profile,
+        expected: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let name = profile.name().to_owned();
+        match (self.workload.profile(&name), expected) {
+            (Ok(_), None) => {
+                let text = format!(
+                    "profile {name} already exists; to change it: coffer cert profile update {name}"
+                );
+                return Err(RefusalKind::Invalid.because(text).into());
+            }
+            (Err(_), None) if self.workload.profiles.len() >= PROFILES_MAX => {
+                let text =
+                    format!("at most {PROFILES_MAX} profiles are allowed: remove some first");
+                return Err(RefusalKind::Full.because(text).into());
+            }
+            (Err(missing), Some(_)) => return Err(missing.into()),
+            (Ok(known), Some(seen)) if known.version != seen => return Err(Refusal::OutOfSequence),
+            (Ok(_), Some(_)) => self.notify_all_tasks(),
+            (Err(_), None) => {}
+        }
+        let names = [&profile.spec().dns[..], &profile.spec().ip].concat().join(", ");
+        stamp.audit(format!("profile {name} allows {names}"));
+        profile.version = stamp.index;
+        self.workload_mut().profiles.insert(name, Arc::new(profile));
+        Ok(())
+    }
+
+    fn remove_profile(&mut self, stamp: &mut Stamp, name: &str) -> Result<(), Refusal> {
+        self.workload.profile(name)?;
+        let specs = self.services.iter().map(|service| &service.spec);
+        let users =
+            specs.filter(|spec| spec.task.certificates.iter().any(|one| one.profile == name));
+        let users: Vec<_> = users.map(|spec| spec.name.to_string()).collect();
+        if name == DEFAULT_PROFILE {
+            self.notify_all_tasks();
+        } else if !users.is_empty() {
+            let users = first_of(&users, SERVICES_SHOWN);
+            let text =
+                format!("profile {name} is in use by {users}: remove those certificates first");
+            return Err(RefusalKind::Invalid.because(text).into());
+        }
+        stamp.audit(format!("removed profile {name}"));
+        self.workload_mut().profiles.remove(name);
+        Ok(())
+    }
+
+    fn notify_all_tasks(&mut self) {
+        self.workload_mut().revision = self.index;
+        self.delivery_index = self.index;
+    }
+
+    fn authority_at(&self, version: u64) -> Result<&Authority, Refusal> {
+        let authority = self.workload.authority.as_deref();
+        authority.filter(|one| one.version == version).ok_or(Refusal::NumberTaken)
+    }
+
+    fn replace_signer(&mut self, stamp: &mut Stamp, new: Replacement) -> Result<(), Refusal> {
+        let current = self.workload.authority.as_deref();
+        if current.map_or(0, |one| one.version) != new.expected {
+            return Err(Refusal::NumberTaken);
+        }
+        let next = Authority::replaced(current, &new, stamp.index, stamp.at.secs())?;
+        if !next.is_complete() {
+            return Err(Refusal::OutOfSequence);
+        }
+        new.keys.iter().try_for_each(|(_, key)| self.require_current_epoch(key))?;
+        for (id, key) in new.keys {
+            self.put_workload_key(id, key)?;
+        }
+        let workload = self.workload_mut();
+        workload.requested_key.take_if(|id| *id == new.signer.id);
+        // A thief who has the CA's keys may also have the one that was waiting to be signed.
+        if let Some(id) = workload.requested_key.take_if(|_| new.is_immediate) {
+            workload.keys.remove(&id);
+        }
+        self.set_authority(stamp, next);
+        Ok(())
+    }
+
+    fn set_authority(&mut self, stamp: &mut Stamp, next: Authority) {
+        let roots = next.cas.iter().filter(|ca| ca.is_root()).map(|ca| ca.subject.as_str());
+        let phase = match next.phase {
+            Phase::Stable => "",
+            Phase::Distributing { .. } => " (distributing a new root)",
+            Phase::Reissuing => " (reissuing)",
+        };
+        let (signer, roots) = (&next.signer().subject, roots.collect::<Vec<_>>().join(" and "));
+        stamp.audit(format!("workload CA{phase}: signing with {signer}; trusting {roots}"));
+        self.store_authority(next);
+        self.drop_unused_signers();
+        self.notify_all_tasks();
+    }
+
+    /// Drops the retired signing CAs whose certificates have all expired.
+    fn drop_unused_signers(&mut self) {
+        let Some(current) = self.workload.authority.as_deref() else { return };
+        let is_needed = |ca: &&Ca| {
+            ca.is_root()
+                || ca.id == current.active
+                || current.is_next(ca)
+                || self.workload.records.has_unexpired_from(ca.id)
+        };
+        let cas = current.cas.iter().filter(is_needed).cloned().collect();
+        self.store_authority(Authority { cas, ..*current });
+    }
+
+    /// Replaces the authority, and deletes the keys of the CAs that it no longer has.
+    fn store_authority(&mut self, next: Authority) {
+        let Workload { authority, keys, .. } = self.workload_mut();
+        for ca in authority.iter().flat_map(|old| &old.cas).filter(|ca| next.ca(ca.id).is_none()) {
+            keys.remove(&ca.id);
+        }
+        *authority = Some(Arc::new(next));
+    }
+}

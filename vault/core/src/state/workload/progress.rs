@@ -1,0 +1,234 @@
+//! Derives the status of certificates, the progress of a root rotation, and the problems that
+//! `coffer status` reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::TaskCertificateState;
+use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
+use crate::state::State;
+use crate::workload::limits::{DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS};
+use crate::workload::{Authority, Holder, Phase, Record};
+
+/// The shortest prefix that may stand for a serial number. It bounds the work of a lookup.
+const SERIAL_DIGITS_MIN: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateStatus {
+    Valid,
+    /// Valid, but it should have been renewed by now.
+    Overdue,
+    /// Valid, but it was renewed or its holder is gone.
+    Replaced,
+    Revoked,
+    Expired,
+    /// Its root is no longer trusted.
+    Untrusted,
+}
+
+impl CertificateStatus {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Overdue => "overdue",
+            Self::Replaced => "replaced",
+            Self::Revoked => "revoked",
+            Self::Expired => "expired",
+            Self::Untrusted => "untrusted",
+        }
+    }
+
+    pub fn is_in_use(self) -> bool {
+        matches!(self, Self::Valid | Self::Overdue)
+    }
+}
+
+/// Something that the current phase of a root rotation is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Blocker {
+    /// Whether Coffer cannot resolve it by itself.
+    pub needs_operator: bool,
+    /// The name that a caller must be allowed to see.
+    pub scope: String,
+    pub text: String,
+}
+
+/// The problems with workload certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CertificateTroubles {
+    /// The services with a failed or overdue renewal, or a failed notification.
+    pub failing: Vec<String>,
+    /// The scope and first name of each overdue certificate that is held outside the cluster.
+    pub overdue: Vec<(String, String)>,
+    /// The time that the signing CA has left, if that is short.
+    pub ca_left_secs: Option<u64>,
+    pub is_ca_known_to_former: bool,
+    pub is_rotation_stalled: bool,
+}
+
+impl Rights {
+    /// Finds a certificate by its serial number or a prefix, among those that the caller may see.
+    pub fn find_certificate<'a>(
+        &self,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Record>, AccessRefusal> {
+        let digits = reference.replace(':', "").to_ascii_lowercase();
+        let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_hex || !(SERIAL_DIGITS_MIN..=40).contains(&digits.len()) {
+            return Err(RefusalKind::Invalid.because(format!(
+                "expected a serial number, or at least its first {SERIAL_DIGITS_MIN} hexadecimal digits; see: coffer cert ls"
+            )));
+        }
+        let all = state.workload.records.with_prefix(&digits);
+        let mut visible = all.filter(|one| self.may(Verb::See, Kind::Cert, one.request.scope()));
+        match (visible.next(), visible.next()) {
+            (Some(one), None) => Ok(one),
+            (Some(_), Some(_)) => Err(RefusalKind::Invalid
+                .because(format!("several serial numbers start with {digits}: give more digits"))),
+            (None, _) => Err(RefusalKind::NotFound
+                .because(format!("certificate {digits} not found; see: coffer cert ls --all"))),
+        }
+    }
+}
+
+impl State {
+    pub fn certificate_status(&self, record: &Record, now_secs: u64) -> CertificateStatus {
+        let has_holder = match record.request.holder {
+            Holder::Service { service, grant } => {
+                self.workload.shared.contains_key(&(service, grant))
+            }
+            Holder::Task { task, node, .. } => self.task_on(node, task).is_ok(),
+            Holder::User | Holder::Acme { .. } => true,
+        };
+        if record.revoked.is_some() {
+            CertificateStatus::Revoked
+        } else if record.expiry_secs < now_secs {
+            CertificateStatus::Expired
+        } else if self.workload.authority.as_ref().is_none_or(|ca| ca.ca(record.issuer).is_none()) {
+            CertificateStatus::Untrusted
+        } else if record.is_replaced || !has_holder {
+            CertificateStatus::Replaced
+        } else if record.is_overdue(now_secs) {
+            CertificateStatus::Overdue
+        } else {
+            CertificateStatus::Valid
+        }
+    }
+
+    /// Returns what the current phase of a root rotation is waiting for. It visits every task and
+    /// record.
+    pub fn rotation_blockers(&self, now_secs: u64) -> BTreeSet<Blocker> {
+        let phase = self.workload.authority.as_ref().map_or(Phase::Stable, |one| one.phase);
+        let is_old = |record: &&Arc<Record>| {
+            let status = self.certificate_status(record, now_secs);
+            let is_accepted = status.is_in_use() || status == CertificateStatus::Replaced;
+            is_accepted
+                && (phase != Phase::Reissuing || !self.workload.is_under_active_root(record))
+        };
+        let mut old = self.workload.records.after(None).filter(is_old).peekable();
+        if phase == Phase::Stable || old.peek().is_none() {
+            return BTreeSet::new();
+        }
+        let mut counts = BTreeMap::<_, usize>::new();
+        for request in old.map(|one| &one.request).filter(|one| one.holder.service().is_none()) {
+            let count = counts.entry((request.scope(), request.holder_name())).or_default();
+            *count = count.saturating_add(1);
+        }
+        let outside = counts.into_iter().map(|((scope, holder), count)| {
+            let what = if count == 1 { "certificate" } else { "certificates" };
+            let text = format!("{holder} has {count} {what} from the old root ({scope})");
+            Blocker { needs_operator: true, scope: scope.to_owned(), text }
+        });
+        let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
+        tasks.filter_map(|one| self.task_blocker(&one, phase, now_secs)).chain(outside).collect()
+    }
+
+    fn task_blocker(
+        &self,
+        one: &TaskCertificateState<'_>,
+        phase: Phase,
+        now_secs: u64,
+    ) -> Option<Blocker> {
+        let needed = match phase {
+            Phase::Distributing { since_index, .. } => since_index,
+            Phase::Reissuing | Phase::Stable => {
+                let new = one.record.filter(|record| self.workload.is_under_active_root(record));
+                new.map_or(u64::MAX, |record| record.index)
+            }
+        };
+        let (name, scope) = (one.task_name(), one.service.spec.name.to_string());
+        let task = format!("task {name} on {}", self.node_name(one.task.node));
+        let is_notified = one.grant.signal.is_some() || one.grant.exec.is_some();
+        let (needs_operator, text) = match one.holding.map(|it| (&it.report, it.at_secs)) {
+            Some((report, _)) if !report.error.is_empty() => {
+                (true, format!("{task}: {}", report.error))
+            }
+            None => (false, format!("{task} is starting")),
+            Some((report, _)) if report.revision < needed => {
+                (!self.is_ready(one.task.node), format!("{task} has not received the new files"))
+            }
+            Some(_) if one.service.spec.is_volume() => {
+                (true, format!("the users of volume {scope} may not have reloaded its files"))
+            }
+            Some((report, _)) if report.loaded_revision < needed && !is_notified => {
+                (true, format!("{task} has no signal or command, and was not restarted"))
+            }
+            Some((report, at_secs)) => {
+                let is_done =
+                    report.loaded_revision >= needed && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
+                (false, (!is_done).then(|| format!("{task} is reloading"))?)
+            }
+        };
+        Some(Blocker { needs_operator, scope, text })
+    }
+
+    /// Returns the problems with workload certificates. It visits every task and record.
+    pub fn certificate_troubles(&self, now_secs: u64) -> CertificateTroubles {
+        let Some(authority) = &self.workload.authority else {
+            return CertificateTroubles::default();
+        };
+        let is_failing = |one: TaskCertificateState<'_>| {
+            one.holding.is_some_and(|holding| !holding.report.error.is_empty())
+                || one.record.is_some_and(|record| record.is_overdue(now_secs))
+        };
+        let failing =
+            self.services.iter().filter(|one| self.task_certificates(one).any(is_failing));
+        let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
+        CertificateTroubles {
+            failing: failing.map(|service| service.spec.name.to_string()).collect(),
+            overdue: self.overdue_outside(now_secs),
+            ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
+            is_ca_known_to_former: self.is_known_to_former(authority),
+            is_rotation_stalled: matches!(authority.phase, Phase::Distributing { since_secs, .. }
+                if now_secs.saturating_sub(since_secs) > DISTRIBUTION_WARN_SECS),
+        }
+    }
+
+    /// Returns the overdue certificates that Coffer does not renew itself. Most clients do not say
+    /// which certificate they are renewing, so a later one for the same names counts as a renewal.
+    fn overdue_outside(&self, now_secs: u64) -> Vec<(String, String)> {
+        let mut overdue = BTreeSet::new();
+        for record in self.workload.records.after(None) {
+            let (request, status) = (&record.request, self.certificate_status(record, now_secs));
+            if request.holder.service().is_some() || !status.is_in_use() {
+                continue;
+            }
+            if status == CertificateStatus::Overdue {
+                overdue.insert((request.scope(), &request.names));
+            } else {
+                overdue.remove(&(request.scope(), &request.names));
+            }
+        }
+        let named = overdue.into_iter();
+        named
+            .filter_map(|(scope, names)| Some((scope.to_owned(), names.first()?.to_string())))
+            .collect()
+    }
+
+    fn is_known_to_former(&self, authority: &Authority) -> bool {
+        let cas = authority.cas.iter().filter(|ca| ca.is_root() || ca.id == authority.active);
+        let mut keys = cas.filter_map(|ca| self.workload.keys.get(&ca.id));
+        keys.any(|key| key.index <= self.workload.exposed_index)
+    }
+}

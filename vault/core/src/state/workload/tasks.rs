@@ -1,0 +1,326 @@
+//! Decides which certificate a task gets, and tracks the one that it holds.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use coffer_pki::workload::{DnsName, KeyType, Name, Usage};
+use ring::digest::{SHA256, digest};
+
+use crate::access::{AccessRefusal, RefusalKind};
+use crate::audit::attribution::Note;
+use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
+use crate::service::task::{Task, TaskState};
+use crate::service::{CertificateAddress, CertificateGrant, Per, Service, ServiceSpec};
+use crate::state::{Stamp, State};
+use crate::workload::{
+    CertificateRequest, Holder, Holding, Profile, Record, SharedCertificate, TaskCertificateReport,
+    TaskCertificateRequest, Variables,
+};
+
+/// The way to answer a node's request for a certificate.
+#[derive(Debug, PartialEq, Eq)]
+pub enum TaskCertificatePlan {
+    /// The task keeps the certificate that it has.
+    Keep(Arc<Record>),
+    /// The task gets its service's current certificate and key.
+    Share(Arc<Record>, Arc<SharedCertificate>),
+    /// The service needs a new key of this type, and a certificate for it.
+    Generate(CertificateRequest, KeyType),
+    /// The node's CSR is signed.
+    Sign(CertificateRequest),
+}
+
+/// One certificate of a task that should be running.
+pub struct TaskCertificateState<'a> {
+    pub service: &'a Service,
+    pub task: &'a Task,
+    pub grant: &'a CertificateGrant,
+    pub holding: Option<&'a Holding>,
+    pub record: Option<&'a Record>,
+}
+
+impl TaskCertificateState<'_> {
+    pub fn task_name(&self) -> String {
+        self.task.name(self.service.spec.name.as_str())
+    }
+
+    /// Returns whether the files contain the newest certificate and roots.
+    pub fn is_current(&self, state: &State, now_secs: u64) -> bool {
+        let revision = state.workload.revision_of(self.service.id);
+        self.holding.is_some_and(|holding| holding.report.revision >= revision)
+            && self.record.is_some_and(|record| state.workload.is_fresh(record, now_secs))
+    }
+
+    /// Returns whether the program started with its present files, or was notified of them.
+    pub fn is_loaded(&self) -> bool {
+        let report = self.holding.map(|holding| &holding.report);
+        report.is_some_and(|one| one.serial.is_some() && one.loaded_revision >= one.revision)
+    }
+}
+
+impl CertificateGrant {
+    /// Identifies what the grant asks the CA for. Other changes to a service keep its certificate.
+    pub(in crate::state) fn digest(&self) -> ObjectId {
+        let addresses = self.addresses.iter().map(|address| match address {
+            CertificateAddress::Node => "node".to_owned(),
+            CertificateAddress::Fixed(address) => address.to_string(),
+        });
+        let text = [
+            self.profile.as_str(),
+            &self.target,
+            &self.dns.join(","),
+            &addresses.collect::<Vec<_>>().join(","),
+            self.usage.map_or("", Usage::as_str),
+            &self.ttl_secs.unwrap_or(0).to_string(),
+            self.key_type.as_str(),
+        ]
+        .join("\0");
+        let hash = digest(&SHA256, text.as_bytes());
+        ObjectId::from_entropy(*hash.as_ref().first_chunk().expect("SHA-256 is longer than an ID"))
+    }
+
+    /// Builds the request for this grant, with its templates filled in.
+    fn request(
+        &self,
+        profile: &Profile,
+        holder: Holder,
+        variables: Variables,
+    ) -> Result<CertificateRequest, AccessRefusal> {
+        let invalid = |why: String| {
+            RefusalKind::Invalid.because(format!("certificate {}: {why}", self.target))
+        };
+        let mut names =
+            if self.dns.is_empty() { profile.default_names(&variables) } else { Vec::new() };
+        for template in &self.dns {
+            let text = variables.render(template).ok_or_else(|| {
+                invalid("the node's hostname is invalid or unconfirmed; see: coffer node confirm --help".to_owned())
+            })?;
+            let name =
+                DnsName::parse(&text).map_err(|error| invalid(format!("{text}: {error}")))?;
+            names.push(Name::Dns(name));
+        }
+        for address in &self.addresses {
+            let address = match address {
+                CertificateAddress::Fixed(address) => Some(*address),
+                CertificateAddress::Node => variables.address,
+            };
+            let address =
+                address.ok_or_else(|| invalid("the node's address is unknown".to_owned()))?;
+            names.push(Name::Ip(address.to_canonical()));
+        }
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(name.clone()));
+        Ok(CertificateRequest {
+            profile: self.profile.clone(),
+            holder,
+            owner: String::new(),
+            variables,
+            names,
+            usage: self.usage,
+            ttl_secs: self.ttl_secs,
+            replaces: None,
+        })
+    }
+}
+
+impl State {
+    /// Rejects a spec whose certificates cannot be issued. Names that depend on a task's node can
+    /// only be checked when the task starts.
+    pub(in crate::state) fn require_certifiable(
+        &self,
+        spec: &ServiceSpec,
+    ) -> Result<(), AccessRefusal> {
+        for grant in &spec.task.certificates {
+            let profile = self.workload.profile(&grant.profile)?;
+            let example = Variables::example(spec.name.as_str());
+            let variables = match grant.per {
+                Per::Service => Variables { service: example.service, ..Variables::default() },
+                Per::Task => Variables { address: Some(Ipv4Addr::UNSPECIFIED.into()), ..example },
+            };
+            let allowed = profile.allow(&grant.request(&profile, Holder::User, variables)?);
+            let has_networks = !profile.spec().ip.is_empty() && !profile.allows_node_address();
+            let depends_on_node = has_networks
+                && grant.addresses.contains(&CertificateAddress::Node)
+                || grant.dns.iter().any(|name| name.contains("{{.Node."));
+            if !depends_on_node {
+                allowed?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides how to answer a node's request.
+    pub fn plan_task_certificate(
+        &self,
+        node: NodeId,
+        asked: &TaskCertificateRequest,
+        now_secs: u64,
+    ) -> Result<TaskCertificatePlan, AccessRefusal> {
+        let (service, task) = self.task_on(node, asked.task)?;
+        // A task with an older spec is renewed only while its service still uses the profile.
+        let is_granted = |grant: &&CertificateGrant| {
+            service.spec.task.certificates.iter().any(|one| one.profile == grant.profile)
+        };
+        let grant = self.grant_at(task, asked.position).filter(is_granted).ok_or_else(|| {
+            RefusalKind::Denied.because("the service no longer has this certificate")
+        })?;
+        let holder = holder_of(task, grant);
+        let shared = self.workload.shared.get(&(service.id, grant.digest()));
+        let shared = shared.filter(|_| grant.per == Per::Service);
+        let latest = if grant.per == Per::Task { asked.held } else { shared.map(|one| one.serial) };
+        let record = latest.and_then(|serial| self.workload.certificate(serial));
+        let record = record.filter(|record| record.request.holder == holder);
+        if let Some(record) = record.filter(|one| self.workload.is_fresh(one, now_secs)).cloned() {
+            return Ok(match shared.filter(|_| asked.held != latest) {
+                Some(shared) => TaskCertificatePlan::Share(record, Arc::clone(shared)),
+                None => TaskCertificatePlan::Keep(record),
+            });
+        }
+        let mut variables = match grant.per {
+            Per::Service => Variables::default(),
+            Per::Task => self.variables_of(task, asked.address),
+        };
+        variables.service = Some(service.spec.name.as_str().to_ascii_lowercase());
+        let profile = self.workload.profile(&grant.profile)?;
+        let request = CertificateRequest {
+            owner: service.team.as_ref().map_or_else(String::new, |team| format!("team {team}")),
+            replaces: latest.filter(|_| record.is_some() || shared.is_some()),
+            ..grant.request(&profile, holder, variables)?
+        };
+        Ok(match grant.per {
+            Per::Service => TaskCertificatePlan::Generate(request, grant.key_type),
+            Per::Task => TaskCertificatePlan::Sign(request),
+        })
+    }
+
+    /// A worker reports its own hostname, so only a confirmed one may enter a certificate.
+    fn variables_of(&self, task: &Task, seen_address: Option<IpAddr>) -> Variables {
+        let node = self.node(task.node);
+        let advertised = || Some(node?.addr.parse::<SocketAddr>().ok()?.ip());
+        let confirmed = node.filter(|node| node.has_confirmed_hostname());
+        Variables {
+            service: None,
+            slot: Some(task.slot),
+            hostname: confirmed.map(|node| node.hostname.clone()),
+            address: seen_address.or_else(advertised).map(|address| address.to_canonical()),
+        }
+    }
+
+    /// Returns a task that should be running on this node, and its service.
+    pub(super) fn task_on(
+        &self,
+        node: NodeId,
+        id: TaskId,
+    ) -> Result<(&Service, &Task), AccessRefusal> {
+        let task = self.tasks.get(id).filter(|task| task.node == node && should_run(task));
+        let task = task.filter(|_| self.nodes.contains(&node));
+        let found =
+            task.and_then(|task| Some((&**self.services.get(task.service.object())?, &**task)));
+        found.ok_or_else(|| {
+            RefusalKind::Denied.because(format!("task {id} is not assigned to this node"))
+        })
+    }
+
+    fn grant_at(&self, task: &Task, position: u8) -> Option<&CertificateGrant> {
+        self.task_spec(task)?.certificates.get(usize::from(position))
+    }
+
+    /// Returns a report as it would be stored, or `None` if it is not this node's to make or
+    /// changes nothing.
+    pub fn filter_certificate_report(
+        &self,
+        node: NodeId,
+        mut report: TaskCertificateReport,
+    ) -> Option<TaskCertificateReport> {
+        let (_, task) = self.task_on(node, report.task).ok()?;
+        let holder = holder_of(task, self.grant_at(task, report.position)?);
+        let record = report.serial.and_then(|serial| self.workload.certificate(serial));
+        report.serial = record.filter(|one| one.request.holder == holder).map(|one| one.serial);
+        report.revision = report.revision.min(self.index);
+        report.loaded_revision = report.loaded_revision.min(report.revision);
+        report.error = Note::new(&report.error).as_str().into();
+        let known = self.workload.holdings.get(&(report.task, report.position));
+        known.is_none_or(|known| known.report != report).then_some(report)
+    }
+
+    pub(super) fn report_certificates(
+        &mut self,
+        stamp: &Stamp,
+        node: NodeId,
+        reports: Vec<TaskCertificateReport>,
+    ) {
+        for report in reports {
+            let Some(report) = self.filter_certificate_report(node, report) else { continue };
+            let key = (report.task, report.position);
+            let holding = Holding { report, at_secs: stamp.at.secs() };
+            self.workload_mut().holdings.insert(key, Arc::new(holding));
+        }
+    }
+
+    /// Returns the certificates of a service's tasks that should be running.
+    pub fn task_certificates<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = TaskCertificateState<'a>> {
+        let tasks = self.tasks.of_service(service.id).filter(|task| should_run(task));
+        tasks.flat_map(move |task| {
+            let grants =
+                service.task_spec(task.spec_index).into_iter().flat_map(|spec| &spec.certificates);
+            grants.zip(0..=u8::MAX).map(move |(grant, position)| {
+                let holding = self.workload.holdings.get(&(task.id, position)).map(AsRef::as_ref);
+                let record = holding.and_then(|one| self.workload.certificate(one.report.serial?));
+                TaskCertificateState {
+                    service,
+                    task,
+                    grant,
+                    holding,
+                    record: record.map(AsRef::as_ref),
+                }
+            })
+        })
+    }
+
+    /// Returns the digests of the shared certificates in all specs that a service's tasks may run.
+    pub(super) fn certificate_grants(&self, id: ServiceId) -> BTreeSet<ObjectId> {
+        let service = self.services.get(id.object()).into_iter();
+        let specs = service.flat_map(|service| service.former.values().chain([&service.spec.task]));
+        let grants = specs.flat_map(|spec| &spec.certificates);
+        grants.filter(|grant| grant.per == Per::Service).map(CertificateGrant::digest).collect()
+    }
+
+    /// Deletes the shared keys that a changed or removed service no longer needs.
+    pub(in crate::state) fn drop_unused_certificates(&mut self, id: ServiceId) {
+        let (needed, exists) =
+            (self.certificate_grants(id), self.services.get(id.object()).is_some());
+        let workload = self.workload_mut();
+        let own = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == id);
+        let unused = own.filter(|(at, _)| !needed.contains(&at.1)).map(|(at, one)| (*at, one.key));
+        for (at, key) in unused.collect::<Vec<_>>() {
+            workload.shared.remove(&at);
+            workload.keys.remove(&key);
+        }
+        if !exists {
+            workload.services.remove(&id);
+        }
+    }
+
+    pub(in crate::state) fn forget_holdings(&mut self, task: TaskId) {
+        let own = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
+        for key in own.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.workload_mut().holdings.remove(&key);
+        }
+    }
+}
+
+fn should_run(task: &Task) -> bool {
+    task.desired == TaskState::Running && !task.status.state.has_ended()
+}
+
+fn holder_of(task: &Task, granted: &CertificateGrant) -> Holder {
+    let (service, grant) = (task.service, granted.digest());
+    match granted.per {
+        Per::Service => Holder::Service { service, grant },
+        Per::Task => Holder::Task { service, grant, task: task.id, node: task.node },
+    }
+}

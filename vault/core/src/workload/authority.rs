@@ -1,0 +1,167 @@
+//! The workload CA's certificates, and the phases of a root rotation.
+//!
+//! A new root is first distributed beside the old one. It then takes over signing, with a cross
+//! certificate in each chain for clients that only know the old root. The old root is dropped once
+//! its certificates are no longer in use.
+
+use super::limits::{CAS_MAX, SIGNER_RENEWAL_SECS};
+use crate::access::{AccessRefusal, RefusalKind};
+use crate::id::ObjectId;
+use crate::keys::seal::Sealed;
+
+/// A root or a signing CA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ca {
+    pub id: ObjectId,
+    /// The ID of the CA's root, which for a root is its own.
+    pub root: ObjectId,
+    /// The certificate as PEM. For a signing CA, any intermediates above it follow.
+    pub certificate: String,
+    /// For a root, its certificate signed by the previous root. Otherwise empty.
+    pub cross: String,
+    pub subject: String,
+    /// The earliest expiry in the chain.
+    pub expiry_secs: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Stable,
+    /// A new root is trusted, but its signing CA, `next`, is not used yet.
+    Distributing {
+        next: ObjectId,
+        since_index: u64,
+        since_secs: u64,
+    },
+    /// The new root signs, and the old one is still trusted.
+    Reissuing,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Authority {
+    /// The CAs, oldest first. Invariant: includes the active signing CA, and each CA's root.
+    pub cas: Vec<Ca>,
+    /// The ID of the active signing CA.
+    pub active: ObjectId,
+    pub phase: Phase,
+    /// The log index of the last change.
+    pub version: u64,
+}
+
+/// A new signing CA, possibly under a new root.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// The version of the authority that this was prepared for, or 0 if there was none.
+    pub expected: u64,
+    pub root: Option<Ca>,
+    pub signer: Ca,
+    pub keys: Vec<(ObjectId, Sealed)>,
+    /// Whether to stop trusting all other CAs at once.
+    pub is_immediate: bool,
+}
+
+impl Ca {
+    pub fn is_root(&self) -> bool {
+        self.id == self.root
+    }
+}
+
+impl Authority {
+    pub fn ca(&self, id: ObjectId) -> Option<&Ca> {
+        self.cas.iter().find(|ca| ca.id == id)
+    }
+
+    pub fn signer(&self) -> &Ca {
+        self.ca(self.active).expect("the active signing CA is listed")
+    }
+
+    pub fn root_of(&self, ca: &Ca) -> &Ca {
+        self.ca(ca.root).expect("each CA's root is listed")
+    }
+
+    /// Returns the active signing CA's root.
+    pub fn root(&self) -> &Ca {
+        self.root_of(self.signer())
+    }
+
+    /// Returns whether the invariant of `cas` holds.
+    pub fn is_complete(&self) -> bool {
+        let next =
+            if let Phase::Distributing { next, .. } = self.phase { next } else { self.active };
+        let roots = self.cas.iter().map(|ca| ca.root);
+        roots.chain([self.active, next]).all(|id| self.ca(id).is_some())
+    }
+
+    /// Returns the trusted roots, as PEM.
+    pub fn bundle(&self) -> String {
+        self.cas.iter().filter(|ca| ca.is_root()).map(|ca| ca.certificate.as_str()).collect()
+    }
+
+    /// Returns the chain that a server sends with a certificate.
+    pub fn chain(&self, leaf: &str, issuer: &Ca) -> String {
+        [leaf, &issuer.certificate, &self.root_of(issuer).cross].concat()
+    }
+
+    /// Returns the path from a CA up to and including its root.
+    pub fn path(&self, ca: &Ca) -> String {
+        let root = if ca.is_root() { "" } else { &self.root_of(ca).certificate };
+        [&ca.certificate, root].concat()
+    }
+
+    /// Returns whether the signing CA is past half of its life, and a new one would outlive it.
+    pub fn is_signer_due(&self, now_secs: u64) -> bool {
+        let expiry_secs = self.signer().expiry_secs;
+        expiry_secs.saturating_sub(now_secs) < SIGNER_RENEWAL_SECS
+            && expiry_secs.max(now_secs) < self.root().expiry_secs
+    }
+
+    /// Returns the authority with a new signing CA. A new root starts a rotation.
+    pub(crate) fn replaced(
+        current: Option<&Self>,
+        new: &Replacement,
+        version: u64,
+        now_secs: u64,
+    ) -> Result<Self, AccessRefusal> {
+        let (added, next) = (new.root.iter().chain([&new.signer]).cloned(), new.signer.id);
+        let Some(current) = current.filter(|_| !new.is_immediate) else {
+            return Ok(Self { cas: added.collect(), active: next, phase: Phase::Stable, version });
+        };
+        if current.cas.len() >= CAS_MAX {
+            return Err(RefusalKind::Full.because(format!(
+                "there are already {CAS_MAX} CAs: wait until the certificates of the retired ones have expired"
+            )));
+        }
+        let (active, phase) = match (&new.root, current.phase) {
+            (None, phase) => (next, phase),
+            (Some(_), Phase::Stable) => (
+                current.active,
+                Phase::Distributing { next, since_index: version, since_secs: now_secs },
+            ),
+            (Some(_), Phase::Distributing { .. } | Phase::Reissuing) => {
+                return Err(RefusalKind::Invalid
+                    .because("a root rotation is already in progress; see: coffer cert ca"));
+            }
+        };
+        Ok(Self { cas: current.cas.iter().cloned().chain(added).collect(), active, phase, version })
+    }
+
+    /// Returns the authority in the next phase.
+    pub(crate) fn advanced(&self, version: u64) -> Self {
+        match self.phase {
+            Phase::Distributing { next, .. } => {
+                Self { cas: self.cas.clone(), active: next, phase: Phase::Reissuing, version }
+            }
+            Phase::Reissuing | Phase::Stable => self.with_active_root_only(version),
+        }
+    }
+
+    pub(crate) fn with_active_root_only(&self, version: u64) -> Self {
+        let cas = self.cas.iter().filter(|ca| ca.root == self.signer().root).cloned().collect();
+        Self { cas, active: self.active, phase: Phase::Stable, version }
+    }
+
+    /// Returns whether a CA belongs to the root that is being distributed.
+    pub fn is_next(&self, ca: &Ca) -> bool {
+        matches!(self.phase, Phase::Distributing { .. }) && ca.root != self.signer().root
+    }
+}

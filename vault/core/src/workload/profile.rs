@@ -1,0 +1,298 @@
+//! Profiles, and the one check that every certificate passes before it is signed.
+
+use coffer_pki::workload::{DnsName, DnsPattern, NAMES_MAX, Name, Usage};
+
+use super::limits::{
+    ACME_TTL_DEFAULT_SECS, COMMON_NAME_BYTES_MAX, MAX_TTL_DEFAULT_SECS, PATTERNS_MAX,
+    PER_HOUR_DEFAULT, PROFILE_BYTES_MAX, TTL_DEFAULT_SECS, TTL_MAX_SECS, TTL_MIN_SECS,
+};
+use super::request::{CertificateRequest, Holder, SERVICE, Variables};
+use crate::access::{AccessRefusal, Network, RefusalKind};
+use crate::name::{SecretName, ServiceName};
+use crate::time::lifetime;
+
+pub const DEFAULT_PROFILE: &str = "default";
+/// The entry in `ip` that allows the address of a task's node.
+const NODE_ADDRESS: &str = "node";
+/// The number of patterns that a refusal lists.
+const PATTERNS_SHOWN: usize = 10;
+
+/// A profile as an administrator wrote it. `workload.proto` describes the fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProfileSpec {
+    pub name: String,
+    pub dns: Vec<String>,
+    pub ip: Vec<String>,
+    pub allows_wildcards: bool,
+    pub usage: Option<Usage>,
+    pub ttl_secs: Option<u64>,
+    pub max_ttl_secs: Option<u64>,
+    pub common_name: String,
+    pub trust_domain: String,
+    pub per_hour: Option<u32>,
+}
+
+/// A validated policy for a class of certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Profile {
+    spec: ProfileSpec,
+    networks: Vec<Network>,
+    /// The log index of the last change, or 0 for the built-in profile.
+    pub version: u64,
+}
+
+/// The contents of an allowed certificate, apart from its key and the requested names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Terms {
+    pub usage: Usage,
+    pub ttl_secs: u64,
+    pub common_name: Option<String>,
+    pub uri: Option<String>,
+}
+
+fn invalid<T>(text: impl Into<String>) -> Result<T, AccessRefusal> {
+    Err(RefusalKind::Invalid.because(text))
+}
+
+impl Profile {
+    /// Returns the `default` profile. Every name in it contains the service's name as a whole
+    /// label, so the rights on service names keep teams apart.
+    pub(super) fn built_in() -> Self {
+        let dns =
+            [("", ""), ("", ".localhost"), ("", ".coffer.internal"), (".", ".coffer.internal")];
+        let spec = ProfileSpec {
+            name: DEFAULT_PROFILE.to_owned(),
+            dns: dns.map(|(before, after)| format!("{before}{SERVICE}{after}")).into(),
+            usage: Some(Usage::Both),
+            ..ProfileSpec::default()
+        };
+        Self { spec, networks: Vec::new(), version: 0 }
+    }
+
+    /// Parses a profile's name. An empty one means `default`.
+    pub fn parse_name(text: &str) -> Result<String, AccessRefusal> {
+        match SecretName::parse(text) {
+            Ok(_) => Ok(text.to_ascii_lowercase()),
+            Err(_) if text.is_empty() => Ok(DEFAULT_PROFILE.to_owned()),
+            Err(_) => {
+                invalid("invalid profile name: use at most 64 letters, digits, '-', '_' and '.'")
+            }
+        }
+    }
+
+    pub fn parse(mut spec: ProfileSpec) -> Result<Self, AccessRefusal> {
+        spec.name = Self::parse_name(&spec.name)?;
+        let bytes: usize = spec.dns.iter().chain(&spec.ip).map(String::len).sum();
+        if spec.dns.len().max(spec.ip.len()) > PATTERNS_MAX || bytes > PROFILE_BYTES_MAX {
+            return invalid(format!(
+                "a profile may have {PATTERNS_MAX} DNS patterns and {PATTERNS_MAX} networks, of {PROFILE_BYTES_MAX} bytes in total"
+            ));
+        }
+        if bytes == 0 {
+            return invalid("a profile must allow some names: pass --dns or --ip");
+        }
+        let example = Variables::example("service");
+        for pattern in &spec.dns {
+            if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {
+                return invalid(format!(
+                    "invalid DNS pattern {pattern:?}: {error}. Use NAME, .NAME or *.NAME, which may contain {SERVICE}, {{{{.Task.Slot}}}} and {{{{.Node.Hostname}}}}"
+                ));
+            }
+        }
+        let network = |text: &String| {
+            Network::parse(text)
+                .or_else(|error| invalid(format!("invalid network {text:?}: {error}")))
+        };
+        let networks = spec.ip.iter().filter(|text| *text != NODE_ADDRESS).map(network);
+        let networks = networks.collect::<Result<_, _>>()?;
+        Self { spec, networks, version: 0 }.with_valid_terms()
+    }
+
+    fn with_valid_terms(self) -> Result<Self, AccessRefusal> {
+        let ProfileSpec { ttl_secs, max_ttl_secs, common_name, trust_domain, .. } = &self.spec;
+        let mut lifetimes = ttl_secs.iter().chain(max_ttl_secs);
+        if lifetimes.any(|secs| !(TTL_MIN_SECS..=TTL_MAX_SECS).contains(secs)) {
+            return invalid("--ttl and --max-ttl must be between 1 hour and 365 days");
+        }
+        if ttl_secs.zip(*max_ttl_secs).is_some_and(|(ttl, max)| ttl > max) {
+            return invalid("--ttl must not exceed --max-ttl");
+        }
+        let is_printable = common_name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        if common_name.len() > COMMON_NAME_BYTES_MAX || !is_printable {
+            return invalid("a common name may have at most 64 printable ASCII characters");
+        }
+        if trust_domain.is_empty() {
+            return Ok(self);
+        }
+        let domain = DnsName::parse(trust_domain).ok().filter(|name| !name.is_wildcard());
+        if domain.is_none_or(|name| name.as_str() != trust_domain) {
+            return invalid("a trust domain must be a lowercase DNS name, such as example.org");
+        }
+        if self.usage() != Usage::Both {
+            return invalid("SPIFFE requires both server and client use: pass --use both");
+        }
+        Ok(self)
+    }
+
+    pub fn spec(&self) -> &ProfileSpec {
+        &self.spec
+    }
+
+    pub fn name(&self) -> &str {
+        &self.spec.name
+    }
+
+    /// Returns the widest use that a request may ask for.
+    pub fn usage(&self) -> Usage {
+        let default = if self.spec.trust_domain.is_empty() { Usage::Server } else { Usage::Both };
+        self.spec.usage.unwrap_or(default)
+    }
+
+    pub fn per_hour(&self) -> u32 {
+        self.spec.per_hour.unwrap_or(PER_HOUR_DEFAULT)
+    }
+
+    pub(crate) fn allows_node_address(&self) -> bool {
+        self.spec.ip.iter().any(|text| text == NODE_ADDRESS)
+    }
+
+    /// Returns the DNS patterns that apply, skipping those that need an unknown variable.
+    pub fn patterns(&self, variables: &Variables) -> Vec<DnsPattern> {
+        let rendered = self.spec.dns.iter().filter_map(|pattern| variables.render(pattern));
+        rendered.filter_map(|text| DnsPattern::parse(&text).ok()).collect()
+    }
+
+    /// Returns the names for a request that lists none.
+    pub fn default_names(&self, variables: &Variables) -> Vec<Name> {
+        let patterns = self.patterns(variables);
+        patterns.iter().filter_map(DnsPattern::exact).cloned().map(Name::Dns).collect()
+    }
+
+    /// Guesses which service a manual request is for, from the first name that needs one.
+    pub fn service_for(&self, names: &[Name]) -> Option<String> {
+        let name = self.first_refused(names, &Variables::default())?;
+        let text = name.to_string();
+        // A pattern's service is a fixed number of labels from its end.
+        let candidate = |pattern: &String| {
+            let position = pattern.rsplit_once(SERVICE)?.1.matches('.').count();
+            let label = text.rsplit('.').nth(position)?;
+            let service = Some(ServiceName::parse(label).ok()?.to_string());
+            let variables = Variables { service, ..Variables::default() };
+            let pattern = DnsPattern::parse(&variables.render(pattern)?).ok()?;
+            variables.service.filter(|_| matches!(name, Name::Dns(name) if pattern.matches(name)))
+        };
+        self.spec.dns.iter().find_map(candidate)
+    }
+
+    /// Checks a complete request. Anything that the profile does not allow is refused, never
+    /// trimmed.
+    pub fn allow(&self, request: &CertificateRequest) -> Result<Terms, AccessRefusal> {
+        let CertificateRequest { names, variables, .. } = request;
+        if !(1..=NAMES_MAX).contains(&names.len()) {
+            let (count, allowed) = (names.len(), self.allowed(variables));
+            return invalid(format!(
+                "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}. Profile {} allows {allowed}",
+                self.name()
+            ));
+        }
+        if let Some(name) = self.first_refused(names, variables) {
+            let is_wildcard = matches!(name, Name::Dns(name) if name.is_wildcard());
+            let kind = if is_wildcard { "wildcard" } else { "name" };
+            return Err(self.refuse(&format!("the {kind} {name}"), &self.allowed(variables)));
+        }
+        let domain = &self.spec.trust_domain;
+        let service = variables.service.as_ref().filter(|_| !domain.is_empty());
+        Ok(Terms {
+            usage: self.allow_usage(request.usage)?,
+            ttl_secs: self.allow_ttl(request)?,
+            common_name: self.common_name(request)?,
+            uri: service.map(|service| format!("spiffe://{domain}/service/{service}")),
+        })
+    }
+
+    fn first_refused<'a>(&self, names: &'a [Name], variables: &Variables) -> Option<&'a Name> {
+        let patterns = self.patterns(variables);
+        let is_allowed = |name: &Name| match name {
+            Name::Dns(name) => {
+                (self.spec.allows_wildcards || !name.is_wildcard())
+                    && patterns.iter().any(|pattern| pattern.matches(name))
+            }
+            Name::Ip(address) => {
+                self.networks.iter().any(|network| network.contains(*address))
+                    || self.allows_node_address() && variables.address == Some(*address)
+            }
+        };
+        names.iter().find(|name| !is_allowed(name))
+    }
+
+    fn allow_usage(&self, requested: Option<Usage>) -> Result<Usage, AccessRefusal> {
+        let (widest, is_spiffe) = (self.usage(), !self.spec.trust_domain.is_empty());
+        match requested {
+            None if widest == Usage::Both && !is_spiffe => Ok(Usage::Server),
+            None => Ok(widest),
+            Some(usage) if usage == widest || widest.includes(usage) && !is_spiffe => Ok(usage),
+            Some(usage) => {
+                let [asked, allowed] = [usage, widest].map(|one| format!("use={}", one.as_str()));
+                Err(self.refuse(&asked, &allowed))
+            }
+        }
+    }
+
+    fn allow_ttl(&self, request: &CertificateRequest) -> Result<u64, AccessRefusal> {
+        let (default, max) = if matches!(request.holder, Holder::Acme { .. }) {
+            (ACME_TTL_DEFAULT_SECS, ACME_TTL_DEFAULT_SECS)
+        } else {
+            (TTL_DEFAULT_SECS, MAX_TTL_DEFAULT_SECS)
+        };
+        let default = self.spec.ttl_secs.unwrap_or(default);
+        let max = self.spec.max_ttl_secs.unwrap_or_else(|| max.max(default));
+        match request.ttl_secs {
+            None => Ok(default.min(max)),
+            Some(secs) if (TTL_MIN_SECS..=max).contains(&secs) => Ok(secs),
+            Some(secs) => Err(self.refuse(
+                &format!("a lifetime of {}", lifetime(secs)),
+                &format!("{} to {}", lifetime(TTL_MIN_SECS), lifetime(max)),
+            )),
+        }
+    }
+
+    fn common_name(&self, request: &CertificateRequest) -> Result<Option<String>, AccessRefusal> {
+        let first_dns = request.names.iter().find(|name| matches!(name, Name::Dns(_)));
+        let (name, needed) = match self.spec.common_name.as_str() {
+            "" => return Ok(None),
+            "first-dns" => {
+                (first_dns.map(ToString::to_string), "a first DNS name of at most 64 bytes")
+            }
+            "service" => (request.variables.service.clone(), "a service (--service)"),
+            fixed => return Ok(Some(fixed.to_owned())),
+        };
+        match name.filter(|name| name.len() <= COMMON_NAME_BYTES_MAX) {
+            None => invalid(format!("profile {} needs {needed} for the common name", self.name())),
+            name => Ok(name),
+        }
+    }
+
+    fn allowed(&self, variables: &Variables) -> String {
+        let describe = |pattern: &String| {
+            let text = variables.render(pattern).unwrap_or_else(|| pattern.clone());
+            match (text.strip_prefix('.'), text.strip_prefix("*.")) {
+                (Some(domain), _) => format!("names below {domain}"),
+                (_, Some(domain)) => format!("names one label below {domain}"),
+                (None, None) => text,
+            }
+        };
+        let address = |text: &String| text.replace(NODE_ADDRESS, "the address of a task's node");
+        let all = self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
+        crate::health::first_of(&all.collect::<Vec<_>>(), PATTERNS_SHOWN)
+    }
+
+    fn refuse(&self, asked: &str, allowed: &str) -> AccessRefusal {
+        RefusalKind::Denied.because(format!(
+            "profile {} does not allow {asked}; it allows {allowed}. Choose another profile, or have an admin create one: coffer cert profile --help",
+            self.name()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests;

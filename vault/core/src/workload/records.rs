@@ -1,0 +1,217 @@
+//! The records of issued certificates, and the quotas that bound their memory.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Range;
+use std::sync::Arc;
+
+use coffer_pki::public::KeyDigest;
+use coffer_pki::workload::{Name, Revocation, Serial};
+use imbl::{OrdMap, OrdSet};
+
+use super::limits::{
+    EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX,
+    RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH, TENANT_RECORD_BYTES_MAX,
+};
+use super::request::CertificateRequest;
+use crate::access::{AccessRefusal, RefusalKind};
+use crate::id::ObjectId;
+
+/// The estimated memory of a record with its index entries, and of each name apart from its text.
+const RECORD_BYTES: usize = 640;
+const NAME_BYTES: usize = 40;
+
+/// The record of an issued certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub serial: Serial,
+    /// The signing CA.
+    pub issuer: ObjectId,
+    pub key: KeyDigest,
+    /// The request, with its use filled in.
+    pub request: CertificateRequest,
+    pub profile_version: u64,
+    pub issued_secs: u64,
+    pub expiry_secs: u64,
+    /// The index of the log entry, which is set when the record is applied.
+    pub index: u64,
+    pub revoked: Option<Revocation>,
+    pub is_replaced: bool,
+    /// Whether the certificate has expired and no longer counts against quotas.
+    pub is_archived: bool,
+}
+
+impl Record {
+    /// Returns a window between half and two thirds of the lifetime. The random serial number
+    /// determines its position, which spreads out the renewal of certificates issued together.
+    pub fn renewal_window(&self) -> Range<u64> {
+        let life = self.expiry_secs.saturating_sub(self.issued_secs);
+        let random = self.serial.bytes().last_chunk().copied().map_or(0, u64::from_be_bytes);
+        let offset = (life / 2).saturating_add(random.checked_rem(life / 7).unwrap_or(0));
+        let start = self.issued_secs.saturating_add(offset.max(RENEWAL_MIN_SECS));
+        start..start.saturating_add((life / 42).max(1))
+    }
+
+    /// Returns whether less than a quarter of the lifetime is left.
+    pub fn is_overdue(&self, now_secs: u64) -> bool {
+        self.expiry_secs.saturating_sub(now_secs)
+            <= self.expiry_secs.saturating_sub(self.issued_secs) / 4
+    }
+
+    /// Returns the record's position in a listing.
+    pub fn position(&self) -> (u64, Serial) {
+        (self.expiry_secs, self.serial)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let bytes = |name: &Name| match name {
+            Name::Dns(name) => name.as_str().len().saturating_add(NAME_BYTES),
+            Name::Ip(_) => NAME_BYTES,
+        };
+        self.request.names.iter().map(bytes).fold(RECORD_BYTES, usize::saturating_add)
+    }
+
+    /// Returns the totals that the record counts toward, with their limits.
+    fn totals(&self) -> Vec<(Total, usize)> {
+        if self.is_archived {
+            return vec![(Total::Archived, usize::MAX)];
+        }
+        let mut all = vec![(Total::Issuer(self.issuer), usize::MAX)];
+        all.extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
+        if !self.request.owner.is_empty() {
+            all.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
+            all.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
+        }
+        all.push((Total::Unexpired, RECORD_BYTES_MAX));
+        all
+    }
+}
+
+/// A set of records whose memory is added up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Total {
+    Unexpired,
+    Archived,
+    Tenants,
+    Issuer(ObjectId),
+    Of(String),
+}
+
+/// All records, with their indexes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Records {
+    by_serial: OrdMap<Serial, Arc<Record>>,
+    unexpired: OrdSet<(u64, Serial)>,
+    archived: OrdSet<(u64, Serial)>,
+    revoked: OrdSet<Serial>,
+    bytes: OrdMap<Total, usize>,
+}
+
+impl Records {
+    pub fn get(&self, serial: Serial) -> Option<&Arc<Record>> {
+        self.by_serial.get(&serial)
+    }
+
+    /// Returns the records after a position, ordered by expiry.
+    pub fn after(&self, position: Option<(u64, Serial)>) -> impl Iterator<Item = &Arc<Record>> {
+        let range = (position.map_or(Unbounded, Excluded), Unbounded);
+        let all = self.archived.range(range).chain(self.unexpired.range(range));
+        all.filter_map(|(_, serial)| self.get(*serial))
+    }
+
+    /// Returns the records whose serial numbers start with these lowercase hexadecimal digits.
+    pub fn with_prefix(&self, digits: &str) -> impl Iterator<Item = &Arc<Record>> {
+        let [first, last] = [format!("{digits:0<40}"), format!("{digits:f<40}")];
+        let bounds = Serial::parse(&first).zip(Serial::parse(&last)).into_iter();
+        bounds.flat_map(|(first, last)| self.by_serial.range(first..=last)).map(|(_, one)| one)
+    }
+
+    /// Returns the entries for a signing CA's revocation list.
+    pub fn revoked_by(&self, issuer: ObjectId) -> impl Iterator<Item = Revocation> {
+        let records = self.revoked.iter().filter_map(|serial| self.get(*serial));
+        records.filter(move |one| one.issuer == issuer).filter_map(|one| one.revoked)
+    }
+
+    pub fn unexpired_count(&self) -> usize {
+        self.unexpired.len()
+    }
+
+    pub(crate) fn has_unexpired_from(&self, issuer: ObjectId) -> bool {
+        self.bytes.contains_key(&Total::Issuer(issuer))
+    }
+
+    /// Rejects a record that would exceed a quota.
+    pub fn require_room(&self, record: &Record) -> Result<(), AccessRefusal> {
+        let bytes = record.memory_bytes();
+        let is_full = |(total, max): &(Total, usize)| self.used(total).saturating_add(bytes) > *max;
+        let Some((total, max)) = record.totals().into_iter().find(is_full) else { return Ok(()) };
+        let name = if let Total::Of(name) = &total { name } else { "the cluster" };
+        Err(RefusalKind::Full.because(format!(
+            "{name} has too many unexpired certificates: their records fill the limit of {} MiB. Wait until some expire, and ask for shorter lifetimes",
+            max >> 20
+        )))
+    }
+
+    /// Adds a record, or replaces the one with the same serial number.
+    pub fn insert(&mut self, record: Record) {
+        self.remove(record.serial);
+        for (total, _) in record.totals() {
+            let used = self.bytes.entry(total).or_default();
+            *used = used.saturating_add(record.memory_bytes());
+        }
+        let index = if record.is_archived { &mut self.archived } else { &mut self.unexpired };
+        index.insert(record.position());
+        self.revoked.extend(record.revoked.map(|_| record.serial));
+        self.by_serial.insert(record.serial, Arc::new(record));
+    }
+
+    pub(crate) fn update(&mut self, serial: Serial, change: impl FnOnce(&mut Record)) {
+        if let Some(mut record) = self.get(serial).map(|known| Record::clone(known)) {
+            change(&mut record);
+            self.insert(record);
+        }
+    }
+
+    pub fn needs_sweep(&self, now_secs: u64) -> bool {
+        self.next_to_drop(now_secs).or_else(|| self.next_to_archive(now_secs)).is_some()
+    }
+
+    /// Archives a batch of expired records, and drops the oldest archived ones.
+    pub(crate) fn sweep(&mut self, now_secs: u64) {
+        for _ in 0..SWEEP_BATCH {
+            if let Some(serial) = self.next_to_drop(now_secs) {
+                self.remove(serial);
+            } else if let Some(serial) = self.next_to_archive(now_secs) {
+                self.update(serial, |record| record.is_archived = true);
+            }
+        }
+    }
+
+    fn next_to_archive(&self, now_secs: u64) -> Option<Serial> {
+        let (expiry_secs, serial) = *self.unexpired.get_min()?;
+        (expiry_secs < now_secs).then_some(serial)
+    }
+
+    fn next_to_drop(&self, now_secs: u64) -> Option<Serial> {
+        let (expiry_secs, serial) = *self.archived.get_min()?;
+        let is_old = expiry_secs.saturating_add(EXPIRED_KEPT_SECS) < now_secs;
+        (is_old || self.used(&Total::Archived) > EXPIRED_BYTES_MAX).then_some(serial)
+    }
+
+    fn used(&self, total: &Total) -> usize {
+        self.bytes.get(total).copied().unwrap_or(0)
+    }
+
+    fn remove(&mut self, serial: Serial) {
+        let Some(record) = self.get(serial).cloned() else { return };
+        for (total, _) in record.totals() {
+            match self.used(&total).saturating_sub(record.memory_bytes()) {
+                0 => self.bytes.remove(&total),
+                left => self.bytes.insert(total, left),
+            };
+        }
+        self.by_serial.remove(&serial);
+        self.unexpired.remove(&record.position());
+        self.archived.remove(&record.position());
+        self.revoked.remove(&serial);
+    }
+}

@@ -1,0 +1,288 @@
+//! Signs certificates for workloads. Every API goes through [`Manager::sign_certificate`].
+
+mod authority;
+mod rate;
+mod tasks;
+
+use std::sync::Arc;
+
+use coffer_core::access::{AccessRefusal, RefusalKind, RequiredRight};
+use coffer_core::id::{ObjectId, ServiceId};
+use coffer_core::keys::seal::{Plaintext, Sealed, seal, wipe_stack};
+use coffer_core::state::State;
+use coffer_core::state::command::{Action, Refusal};
+use coffer_core::workload::{
+    Authority, Ca, CertAction, CertificateRequest, Holder, Record, Variables, Workload,
+};
+use coffer_memory::Guarded;
+use coffer_os::per_key::PerKey;
+use coffer_os::{clock, counted_as, entropy};
+use coffer_pki::key::KeyError;
+use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
+use coffer_raft::View;
+use tokio::sync::Mutex;
+
+use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
+pub use authority::CaChange;
+use authority::SignedCrls;
+use rate::SigningRates;
+pub use tasks::TaskCertificate;
+
+/// An error from an operation of the workload CA.
+#[derive(Debug, thiserror::Error)]
+pub enum CertError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Sign(#[from] SignError),
+}
+
+impl From<AccessRefusal> for CertError {
+    fn from(refusal: AccessRefusal) -> Self {
+        Refusal::from(refusal).into()
+    }
+}
+
+impl From<Refusal> for CertError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Call(refusal.into())
+    }
+}
+
+impl CertError {
+    /// Returns whether a concurrent change caused the error, so that another attempt may succeed.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Call(CallError::Refused(refusal)) if refusal.needs_reseal())
+            || matches!(self, Self::Value(ValueError::Epoch { .. }))
+    }
+}
+
+/// A user's request for a certificate.
+pub struct SignRequest {
+    pub profile: String,
+    pub key: SubjectKey,
+    /// If empty, the profile's default names are used.
+    pub names: Vec<Name>,
+    /// The service's name, in lowercase.
+    pub service: Option<String>,
+    pub usage: Option<Usage>,
+    pub ttl_secs: Option<u64>,
+}
+
+/// A signed certificate. It must not leave the manager until its record is committed.
+pub struct Signed {
+    pub record: Record,
+    pub leaf: String,
+    /// The certificate followed by its chain.
+    pub chain: String,
+    pub roots: String,
+    /// Whether the certificate expires early because its CA does.
+    pub is_shortened: bool,
+}
+
+/// The workload CA's state that is local to this manager.
+#[derive(Default)]
+pub(super) struct Signing {
+    rates: SigningRates,
+    /// Held while a service's shared certificate is renewed, which all its tasks ask for at once.
+    renewing: PerKey<Option<ServiceId>, Mutex<()>>,
+    creating: Mutex<()>,
+    crls: Arc<Mutex<Option<SignedCrls>>>,
+}
+
+/// Repeats an operation for as long as concurrent changes invalidate it, up to a limit.
+pub(super) async fn retrying<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, CertError>
+where
+    F: Future<Output = Result<T, CertError>>,
+{
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        match attempt().await {
+            Err(error) if error.is_conflict() && attempts < SEAL_ATTEMPTS => {}
+            other => return other,
+        }
+    }
+}
+
+fn authority_of(state: &State) -> Result<&Authority, AccessRefusal> {
+    let authority = state.workload().authority.as_deref();
+    authority
+        .ok_or_else(|| RefusalKind::NotFound.because("the workload CA has not been created yet"))
+}
+
+fn invalid(error: impl ToString) -> AccessRefusal {
+    RefusalKind::Invalid.because(error.to_string())
+}
+
+impl Manager {
+    /// Returns an up-to-date view in which the workload CA exists, creating it if necessary.
+    pub async fn workload_view(&self) -> Result<View, CertError> {
+        let view = self.read().await?;
+        if view.state.workload().authority.is_some() {
+            return Ok(view);
+        }
+        let _alone = self.signing.creating.lock().await;
+        Box::pin(self.change_workload_ca(&RequestContext::default(), &CaChange::Create)).await?;
+        Ok(self.read().await?)
+    }
+
+    /// Signs and records a certificate for a user.
+    pub async fn sign_for_user(
+        &self,
+        context: &RequestContext,
+        asked: &SignRequest,
+    ) -> Result<Signed, CertError> {
+        let mut is_first = true;
+        retrying(|| self.try_sign_for_user(context, asked, std::mem::take(&mut is_first))).await
+    }
+
+    async fn try_sign_for_user(
+        &self,
+        context: &RequestContext,
+        asked: &SignRequest,
+        may_be_stale: bool,
+    ) -> Result<Signed, CertError> {
+        let sign = |view: View| {
+            let request = self.request_of_user(&view.state, context, asked)?;
+            self.sign_certificate(&view.state, &request, &asked.key)
+        };
+        // Applying the record checks everything again, so only a refusal needs the latest state.
+        let signed = match may_be_stale.then(|| sign(self.consensus.view()).ok()).flatten() {
+            Some(signed) => signed,
+            None => sign(Box::pin(self.workload_view()).await?)?,
+        };
+        let action = CertAction::Record(Box::new(signed.record.clone()), None);
+        self.act_for(context.clone(), Action::Cert(action)).await?;
+        Ok(signed)
+    }
+
+    fn request_of_user(
+        &self,
+        state: &State,
+        context: &RequestContext,
+        asked: &SignRequest,
+    ) -> Result<CertificateRequest, AccessRefusal> {
+        let (rights, profile) =
+            (self.rights(state, context), state.workload().profile(&asked.profile));
+        let service =
+            asked.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&asked.names));
+        // Check the rights first, because other errors reveal what the profile allows.
+        let mut needs = RequiredRight::to_certify(&asked.profile, service.as_deref());
+        needs.try_for_each(|need| rights.require(&need))?;
+        let variables = Variables { service: service.clone(), ..Variables::default() };
+        let owner = match (rights.identity(), &context.actor) {
+            (Some(identity), _) => format!("user {}", identity.name),
+            (None, Some(actor)) if actor.client.is_some() => "user tls-ca".to_owned(),
+            (None, Some(actor)) if !rights.is_root() => format!("user #{}", counted_as(actor.uid)),
+            (None, _) => String::new(),
+        };
+        Ok(CertificateRequest {
+            profile: asked.profile.clone(),
+            holder: Holder::User,
+            owner,
+            names: if asked.names.is_empty() {
+                profile?.default_names(&variables)
+            } else {
+                asked.names.clone()
+            },
+            variables,
+            usage: asked.usage,
+            ttl_secs: asked.ttl_secs,
+            replaces: None,
+        })
+    }
+
+    /// Checks a request against its profile and its holder's limits, and signs it.
+    pub fn sign_certificate(
+        &self,
+        state: &State,
+        request: &CertificateRequest,
+        key: &SubjectKey,
+    ) -> Result<Signed, CertError> {
+        let (authority, now) = (authority_of(state)?, clock::now());
+        let profile = state.workload().profile(&request.profile)?;
+        let terms = profile.allow(request)?;
+        let mut record = Record {
+            serial: Serial::from_random(entropy::random()),
+            issuer: authority.active,
+            key: key.digest(),
+            request: CertificateRequest { usage: Some(terms.usage), ..request.clone() },
+            profile_version: profile.version,
+            issued_secs: now.secs(),
+            expiry_secs: 0,
+            index: 0,
+            revoked: None,
+            is_replaced: false,
+            is_archived: false,
+        };
+        state.workload().records.require_room(&record)?;
+        self.signing.rates.take(request, profile.per_hour(), now)?;
+        let plan = LeafPlan {
+            serial: record.serial,
+            now_secs: record.issued_secs,
+            ttl_secs: terms.ttl_secs,
+            names: &request.names,
+            uri: terms.uri.as_deref(),
+            common_name: terms.common_name.as_deref(),
+            usage: terms.usage,
+        };
+        let leaf = self.with_signer(state, authority.signer(), |signer| signer.leaf(&plan, key))?;
+        record.expiry_secs = leaf.not_after_secs;
+        let (chain, roots) = (authority.chain(&leaf.pem, authority.signer()), authority.bundle());
+        Ok(Signed { record, leaf: leaf.pem, chain, roots, is_shortened: leaf.is_shortened })
+    }
+
+    fn with_signer<T>(
+        &self,
+        state: &State,
+        ca: &Ca,
+        sign: impl FnOnce(&Signer<'_>) -> Result<T, SignError>,
+    ) -> Result<T, CertError> {
+        let key = self.open_workload_key(state, ca.id)?;
+        Ok(sign_with(&authority_of(state)?.path(ca), key.expose(), sign)?)
+    }
+
+    /// Seals a key for `Workload::keys`, under a new ID.
+    pub(super) fn seal_workload_key(&self, state: &State, key: &[u8]) -> (ObjectId, Sealed) {
+        let id = ObjectId::from_entropy(entropy::random());
+        let (ring, context) =
+            (self.keys.ring(), Workload::seal_context(self.membership.cluster, id));
+        let value = Plaintext::new(key.to_vec());
+        (id, seal(ring.in_use(state.key_in_use()), &context, entropy::random(), &value))
+    }
+
+    pub(super) fn open_workload_key(
+        &self,
+        state: &State,
+        id: ObjectId,
+    ) -> Result<Plaintext, CertError> {
+        let context = Workload::seal_context(self.membership.cluster, id);
+        Ok(self.open_plain(&context, sealed_key(state, id)?)?)
+    }
+
+    fn open_shared_key(&self, state: &State, id: ObjectId) -> Result<Guarded, CertError> {
+        let context = Workload::seal_context(self.membership.cluster, id);
+        Ok(self.open_guarded(&context, sealed_key(state, id)?)?)
+    }
+}
+
+fn sealed_key(state: &State, id: ObjectId) -> Result<&Sealed, AccessRefusal> {
+    let key = state.workload().keys.get(&id).map(|key| &key.sealed);
+    key.ok_or_else(|| invalid("the cluster does not have the root's key: have its owner sign a new CA (coffer cert ca request), and import that"))
+}
+
+/// Uses a CA's key, and then wipes the copies that signing leaves on the stack.
+fn sign_with<T>(
+    path: &str,
+    key: &[u8],
+    sign: impl FnOnce(&Signer<'_>) -> Result<T, SignError>,
+) -> Result<T, SignError> {
+    let signed = Signer::new(path, key, &entropy::source()).and_then(|signer| sign(&signer));
+    wipe_stack();
+    signed
+}

@@ -1,0 +1,246 @@
+//! Creates, imports and rotates the workload CA, and signs its revocation lists.
+
+use std::sync::Arc;
+
+use coffer_core::id::ObjectId;
+use coffer_core::state::State;
+use coffer_core::state::command::Action;
+use coffer_core::workload::{Authority, Ca, CertAction, Phase, Replacement};
+use coffer_os::simulation::blocking_or_never;
+use coffer_os::{clock, entropy};
+use coffer_pki::key::KeyDocument;
+use coffer_pki::workload::{CaPlan, Crl, Serial, Summary, create_root, import, request_ca};
+
+use super::{
+    CertError, Manager, Refusal, RequestContext, authority_of, invalid, retrying, sign_with,
+};
+
+/// How long signed revocation lists are reused while nothing changes.
+const CRL_REUSE_SECS: u64 = 3_600;
+
+/// A change to the workload CA.
+pub enum CaChange {
+    /// Creates the CA, unless it exists.
+    Create,
+    Signer,
+    Root,
+    Compromised,
+    Continue,
+    Finish,
+    Abort,
+    /// Installs a signing CA. Without a key, it must be for the requested one.
+    Import {
+        chain: String,
+        key: Option<KeyDocument>,
+    },
+}
+
+/// The revocation lists, and the CA version, revocation index and hour that they are for.
+pub(super) type SignedCrls = ([u64; 3], Arc<Vec<(ObjectId, Crl)>>);
+
+impl Manager {
+    pub async fn change_workload_ca(
+        &self,
+        context: &RequestContext,
+        change: &CaChange,
+    ) -> Result<(), CertError> {
+        retrying(|| async {
+            let Some(action) = self.ca_action(&self.read().await?.state, change)? else {
+                return Ok(());
+            };
+            Ok(self.act_for(context.clone(), Action::Cert(action)).await.map(drop)?)
+        })
+        .await
+    }
+
+    pub(crate) fn ca_action(
+        &self,
+        state: &State,
+        change: &CaChange,
+    ) -> Result<Option<CertAction>, CertError> {
+        let current = state.workload().authority.as_deref();
+        let (phase, version) = current.map_or((Phase::Stable, 0), |one| (one.phase, one.version));
+        let refuse = |why: &str| Err(invalid(format!("{why}; see: coffer cert ca")).into());
+        let new = match (change, phase) {
+            (CaChange::Create, _) if current.is_some() => return Ok(None),
+            (CaChange::Signer, _) if current.is_some() => self.new_signer(state)?,
+            (CaChange::Create | CaChange::Signer | CaChange::Root, _) => self.new_root(state)?,
+            (CaChange::Compromised, _) => {
+                Replacement { is_immediate: true, ..self.new_root(state)? }
+            }
+            (CaChange::Import { chain, key }, _) => self.imported(state, chain, key.as_ref())?,
+            (CaChange::Continue, Phase::Distributing { .. })
+            | (CaChange::Finish, Phase::Reissuing) => {
+                return Ok(Some(CertAction::Advance(version)));
+            }
+            (CaChange::Abort, Phase::Distributing { .. }) => {
+                return Ok(Some(CertAction::Abort(version)));
+            }
+            (_, Phase::Stable) => return refuse("no root rotation is in progress"),
+            (_, Phase::Distributing { .. }) => {
+                return refuse("the new root is not in use yet: pass --continue first");
+            }
+            (_, Phase::Reissuing) => {
+                return refuse("the new root is already in use: pass --finish to drop the old one");
+            }
+        };
+        Ok(Some(CertAction::Replace(Box::new(Replacement { expected: version, ..new }))))
+    }
+
+    fn new_signer(&self, state: &State) -> Result<Replacement, CertError> {
+        let root = authority_of(state)?.root();
+        self.signer_under(state, root, self.open_workload_key(state, root.id)?.expose())
+    }
+
+    fn new_root(&self, state: &State) -> Result<Replacement, CertError> {
+        let created = create_root(&self.ca_plan(), &entropy::source())?;
+        let (id, key) = self.seal_workload_key(state, created.key.expose());
+        let root = self.cross_signed(state, describe(id, id, created.certificate)?)?;
+        let mut new = self.signer_under(state, &root, created.key.expose())?;
+        new.keys.push((id, key));
+        Ok(Replacement { root: Some(root), ..new })
+    }
+
+    fn signer_under(
+        &self,
+        state: &State,
+        root: &Ca,
+        root_key: &[u8],
+    ) -> Result<Replacement, CertError> {
+        let created =
+            sign_with(&root.certificate, root_key, |root| root.signing_ca(&self.ca_plan()))?;
+        let (id, key) = self.seal_workload_key(state, created.key.expose());
+        let signer = describe(id, root.id, created.certificate)?;
+        Ok(Replacement {
+            expected: 0,
+            root: None,
+            signer,
+            keys: vec![(id, key)],
+            is_immediate: false,
+        })
+    }
+
+    /// Signs a new root with the current one, if that is still valid and the cluster has its key.
+    fn cross_signed(&self, state: &State, root: Ca) -> Result<Ca, CertError> {
+        let old = state.workload().authority.as_deref().map(Authority::root);
+        let Some(old) = old.filter(|old| can_sign(state, old)) else { return Ok(root) };
+        let cross =
+            self.with_signer(state, old, |old| old.cross_sign(&self.ca_plan(), &root.certificate))?;
+        Ok(Ca { cross, ..root })
+    }
+
+    fn imported(
+        &self,
+        state: &State,
+        chain: &str,
+        key: Option<&KeyDocument>,
+    ) -> Result<Replacement, CertError> {
+        let check = |key: &[u8]| {
+            import(chain, key, clock::now().secs(), &entropy::source()).map_err(invalid)
+        };
+        let (imported, id, keys) = match (key, state.workload().requested_key) {
+            (Some(key), _) => {
+                let imported = check(key.expose())?;
+                let (id, sealed) = self.seal_workload_key(state, key.expose());
+                (imported, id, vec![(id, sealed)])
+            }
+            (None, Some(id)) => {
+                (check(self.open_workload_key(state, id)?.expose())?, id, Vec::new())
+            }
+            (None, None) => {
+                return Err(invalid(
+                    "pass the signing CA's key, or first run: coffer cert ca request",
+                )
+                .into());
+            }
+        };
+        let key_of = |pem: &str| Summary::of_pem(pem).map(|summary| summary.key);
+        let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
+        let next = cluster.roots.change.iter().map(|change| &change.certificate);
+        if next.chain([&cluster.root_certificate]).any(|pem| key_of(pem) == key_of(&imported.root))
+        {
+            return Err(invalid(
+                "this chain ends in the nodes' root CA, which must not sign for workloads",
+            )
+            .into());
+        }
+        let current = state.workload().authority.as_deref().map(Authority::root);
+        let (root_id, root) = match current.filter(|root| root.certificate == imported.root) {
+            Some(current) => (current.id, None),
+            None => {
+                let id = ObjectId::from_entropy(entropy::random());
+                (id, Some(self.cross_signed(state, describe(id, id, imported.root)?)?))
+            }
+        };
+        let signer =
+            Ca { expiry_secs: imported.not_after_secs, ..describe(id, root_id, imported.chain)? };
+        Ok(Replacement { expected: 0, root, signer, keys, is_immediate: false })
+    }
+
+    /// Returns a CSR for a signing CA. The key stays the same until its certificate is imported.
+    pub async fn request_workload_ca(&self, context: &RequestContext) -> Result<String, CertError> {
+        retrying(|| async {
+            let key = KeyDocument::generate(&entropy::source())?;
+            let (id, sealed) = self.seal_workload_key(&self.read().await?.state, key.expose());
+            self.act_for(context.clone(), Action::Cert(CertAction::RequestCa(id, sealed))).await?;
+            let state = self.read().await?.state;
+            let id = state.workload().requested_key.ok_or(Refusal::NumberTaken)?;
+            let key = self.open_workload_key(&state, id)?;
+            Ok(request_ca(self.membership.cluster.as_str(), key.expose(), &entropy::source())?)
+        })
+        .await
+    }
+
+    fn ca_plan(&self) -> CaPlan<'_> {
+        let (now_secs, serial) = (clock::now().secs(), Serial::from_random(entropy::random()));
+        CaPlan { cluster: self.membership.cluster.as_str(), now_secs, serial }
+    }
+
+    /// Returns the trusted roots according to this manager's own state.
+    pub fn workload_roots(&self) -> Option<String> {
+        self.consensus
+            .with_state(|state| state.workload().authority.as_deref().map(Authority::bundle))
+    }
+
+    /// Returns a revocation list for each CA that can sign one, from this manager's own state.
+    /// Anyone may ask for them, so they are signed once per change.
+    pub async fn workload_crls(&self) -> Result<Arc<Vec<(ObjectId, Crl)>>, CertError> {
+        // The signing thread owns the lock, so a caller that disconnects cannot cause more work.
+        let mut cached = Arc::clone(&self.signing.crls).lock_owned().await;
+        let (state, now) = (self.consensus.view().state, clock::now());
+        let authority = authority_of(&state)?;
+        let stamp =
+            [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
+        if let Some((_, lists)) = cached.as_ref().filter(|(known, _)| *known == stamp) {
+            return Ok(Arc::clone(lists));
+        }
+        let open =
+            |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
+        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca)).map(open);
+        let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
+        blocking_or_never(move || {
+            let mut lists = Vec::new();
+            for (id, path, key) in signers {
+                let revoked: Vec<_> = state.workload().records.revoked_by(id).collect();
+                // The time serves as the CRL number, because it also rises across a restore.
+                lists.push((
+                    id,
+                    sign_with(&path, key.expose(), |ca| ca.crl(now.secs(), now.nanos(), &revoked))?,
+                ));
+            }
+            Ok(Arc::clone(&cached.insert((stamp, Arc::new(lists))).1))
+        })
+        .await
+    }
+}
+
+fn can_sign(state: &State, ca: &Ca) -> bool {
+    state.workload().keys.contains_key(&ca.id) && clock::now().secs() < ca.expiry_secs
+}
+
+fn describe(id: ObjectId, root: ObjectId, certificate: String) -> Result<Ca, CertError> {
+    let summary = Summary::of_pem(&certificate)
+        .ok_or_else(|| invalid("cannot parse the CA's certificate"))?;
+    let (subject, expiry_secs) = (summary.subject, summary.not_after_secs);
+    Ok(Ca { id, root, certificate, cross: String::new(), subject, expiry_secs })
+}

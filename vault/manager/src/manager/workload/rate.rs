@@ -1,0 +1,58 @@
+//! Limits how many certificates each holder gets from this manager per hour.
+
+use std::collections::BTreeMap;
+
+use coffer_core::access::{AccessRefusal, RefusalKind};
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+use coffer_core::workload::{CertificateRequest, Holder};
+use parking_lot::Mutex;
+
+const SECOND_NS: u64 = 1_000_000_000;
+const HOUR_NS: u64 = 3_600 * SECOND_NS;
+
+#[derive(Default)]
+pub(super) struct SigningRates(Mutex<Allowances>);
+
+#[derive(Default)]
+struct Allowances {
+    /// When each allowance is full again, by profile, holder and grant. A task's replacement has
+    /// the same name, and so inherits its allowance.
+    full_at_ns: BTreeMap<(String, String, Option<ObjectId>), u64>,
+    /// The size at which full allowances are next dropped.
+    prune_at: usize,
+}
+
+impl SigningRates {
+    /// Counts one certificate, or refuses it. Root's own requests are not limited.
+    pub(super) fn take(
+        &self,
+        request: &CertificateRequest,
+        per_hour: u32,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let grant = match request.holder {
+            Holder::User if request.owner.is_empty() => return Ok(()),
+            Holder::Service { grant, .. } | Holder::Task { grant, .. } => Some(grant),
+            Holder::User | Holder::Acme { .. } => None,
+        };
+        let (profile, holder, now_ns) = (&request.profile, request.holder_name(), now.nanos());
+        let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();
+        if full_at_ns.len() >= *prune_at {
+            full_at_ns.retain(|_, at_ns| *at_ns > now_ns);
+            *prune_at = 2 * full_at_ns.len();
+        }
+        let at_ns = full_at_ns.entry((profile.clone(), holder.clone(), grant)).or_default();
+        // The upper bound matters after the clock was set back.
+        *at_ns = (*at_ns).clamp(now_ns, now_ns + HOUR_NS);
+        let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
+        if let Some(wait_ns @ 1..) = next_ns.checked_sub(now_ns + HOUR_NS) {
+            return Err(RefusalKind::Full.because(format!(
+                "{holder} has reached the limit of {per_hour} certificates per hour: try again in {} s, or raise --per-hour in profile {profile}",
+                wait_ns.div_ceil(SECOND_NS)
+            )));
+        }
+        *at_ns = next_ns;
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! Answers nodes' requests for their tasks' certificates.
+
+use coffer_core::id::NodeId;
+use coffer_core::state::command::Action;
+use coffer_core::state::{State, TaskCertificatePlan};
+use coffer_core::workload::{
+    CertAction, CertificateRequest, Record, SharedCertificate, TaskCertificateReport,
+    TaskCertificateRequest,
+};
+use coffer_memory::Guarded;
+use coffer_os::{clock, entropy};
+use coffer_pki::workload::{Csr, KeyType, NewKey, Serial};
+use coffer_raft::Freshness;
+
+use super::{CertError, Manager, Refusal, authority_of, invalid, retrying};
+
+/// The current certificate of a task.
+pub struct TaskCertificate {
+    pub serial: Serial,
+    /// `None` if the task keeps the certificate and key that it holds.
+    pub chain: Option<String>,
+    /// The key as PEM, if there is a chain and the service's tasks share the key.
+    pub key: Option<Guarded>,
+    pub roots: String,
+    /// The log index that the response reflects.
+    pub revision: u64,
+    pub renew_in_secs: u64,
+    pub expires_at_secs: u64,
+}
+
+impl TaskCertificate {
+    fn of(state: &State, record: &Record, leaf: Option<&str>) -> Result<Self, CertError> {
+        let authority = authority_of(state)?;
+        let issuer = authority.ca(record.issuer).ok_or(Refusal::NumberTaken)?;
+        Ok(Self {
+            serial: record.serial,
+            chain: leaf.map(|leaf| authority.chain(leaf, issuer)),
+            key: None,
+            roots: authority.bundle(),
+            revision: state.index(),
+            renew_in_secs: record.renewal_window().start.saturating_sub(clock::now().secs()).max(1),
+            expires_at_secs: record.expiry_secs,
+        })
+    }
+}
+
+impl Manager {
+    /// Returns the certificate for one of a node's tasks, and issues a new one first if it is due.
+    pub async fn task_certificate(
+        &self,
+        node: NodeId,
+        request: TaskCertificateRequest,
+    ) -> Result<TaskCertificate, CertError> {
+        retrying(|| self.try_task_certificate(node, request.clone())).await
+    }
+
+    async fn try_task_certificate(
+        &self,
+        node: NodeId,
+        mut asked: TaskCertificateRequest,
+    ) -> Result<TaskCertificate, CertError> {
+        let plan = |state: &State, asked: &_| {
+            state.plan_task_certificate(node, asked, clock::now().secs())
+        };
+        let (mut state, mut leaf) = (self.workload_view().await?.state, None);
+        match plan(&state, &asked)? {
+            TaskCertificatePlan::Sign(request) => {
+                let csr = Csr::parse(&asked.csr).map_err(invalid)?;
+                let signed = self.sign_certificate(&state, &request, &csr.key)?;
+                (asked.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
+                state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
+            }
+            TaskCertificatePlan::Generate(request, _) => {
+                let renewing = self.signing.renewing.of(request.holder.service(), Default::default);
+                let _alone = renewing.lock().await;
+                state = self.consensus.view().state;
+                if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &asked)? {
+                    state = self.commit(self.generate_shared(&state, &request, key_type)?).await?;
+                }
+            }
+            TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => {}
+        }
+        // Plan again, so that the response is valid as of the revision that it carries.
+        match plan(&state, &asked)? {
+            TaskCertificatePlan::Keep(record) => {
+                TaskCertificate::of(&state, &record, leaf.as_deref())
+            }
+            TaskCertificatePlan::Share(record, shared) => Ok(TaskCertificate {
+                key: Some(self.open_shared_key(&state, shared.key)?),
+                ..TaskCertificate::of(&state, &record, Some(&shared.leaf))?
+            }),
+            TaskCertificatePlan::Sign(_) | TaskCertificatePlan::Generate(..) => {
+                Err(Refusal::NumberTaken.into())
+            }
+        }
+    }
+
+    fn generate_shared(
+        &self,
+        state: &State,
+        request: &CertificateRequest,
+        key_type: KeyType,
+    ) -> Result<CertAction, CertError> {
+        let new = NewKey::generate(key_type, &entropy::source())?;
+        let signed = self.sign_certificate(state, request, &new.public)?;
+        let (key, sealed) = self.seal_workload_key(state, new.key.expose_pem().as_bytes());
+        let shared = SharedCertificate { serial: signed.record.serial, key, leaf: signed.leaf };
+        Ok(CertAction::Record(Box::new(signed.record), Some((shared, sealed))))
+    }
+
+    /// Proposes an action, and returns a state that reflects it or the change that it lost to.
+    async fn commit(&self, action: CertAction) -> Result<State, CertError> {
+        let freshness = match self.act(Action::Cert(action)).await.map_err(CertError::from) {
+            Ok(changed) => Freshness::AtLeast(changed.index),
+            Err(error) if error.is_conflict() => Freshness::Newest,
+            Err(error) => return Err(error),
+        };
+        Ok(self.read_as(freshness).await?.state)
+    }
+
+    /// Records a node's reports. Those that change nothing are not written to the log.
+    pub async fn report_certificates(
+        &self,
+        node: NodeId,
+        reports: Vec<TaskCertificateReport>,
+    ) -> Result<(), CertError> {
+        let state = self.read().await?.state;
+        let new = reports.into_iter().filter_map(|one| state.filter_certificate_report(node, one));
+        let new: Vec<_> = new.collect();
+        drop(state);
+        if !new.is_empty() {
+            self.act(Action::Cert(CertAction::Report(node, new))).await?;
+        }
+        Ok(())
+    }
+}

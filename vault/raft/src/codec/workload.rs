@@ -1,0 +1,370 @@
+//! Encoding of the workload CA, its profiles and its certificates.
+
+use std::sync::Arc;
+
+use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId};
+use coffer_core::keys::seal::Sealed;
+use coffer_core::workload::{
+    Authority, Ca, CertAction, CertificateRequest, Holder, Holding, Phase, Profile, ProfileSpec,
+    Record, Replacement, ServiceRevision, SharedCertificate, StoredKey, TaskCertificateReport,
+    Variables, Workload,
+};
+use coffer_pki::workload::{Name, Reason, Revocation, Serial, Usage};
+use coffer_proto::stored;
+use coffer_proto::stored::cert_action::Action as Stored;
+use coffer_proto::stored::workload_part::Part;
+
+use super::common::{sealed_from, sealed_to};
+use super::{CodecError, access, needed};
+
+pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
+    let action = match action {
+        CertAction::Record(record, shared) => Stored::Record(stored::NewCert {
+            record: Some(record_to(record)),
+            key: shared.as_ref().map(|(shared, key)| key_to(shared.key, key, 0)),
+            leaf: shared.as_ref().map_or_else(String::new, |(shared, _)| shared.leaf.clone()),
+        }),
+        CertAction::Revoke(serial, reason) => Stored::Revoke(revocation_to(Revocation {
+            serial: *serial,
+            at_secs: 0,
+            reason: *reason,
+        })),
+        CertAction::Renew(service) => Stored::Renew(service.to_string()),
+        CertAction::Report(node, reports) => Stored::Report(stored::CertReports {
+            node: node.to_string(),
+            reports: reports.iter().map(|report| report_to(report, 0)).collect(),
+        }),
+        CertAction::PutProfile(profile, seen) => Stored::PutProfile(profile_to(profile, *seen)),
+        CertAction::RemoveProfile(name) => Stored::RemoveProfile(name.clone()),
+        CertAction::Replace(new) => Stored::Replace(stored::CaReplacement {
+            expected: new.expected,
+            root: new.root.as_ref().map(ca_to),
+            signer: Some(ca_to(&new.signer)),
+            keys: new.keys.iter().map(|(id, key)| key_to(*id, key, 0)).collect(),
+            is_immediate: new.is_immediate,
+        }),
+        CertAction::Advance(version) => Stored::Advance(*version),
+        CertAction::Abort(version) => Stored::Abort(*version),
+        CertAction::RequestCa(id, key) => Stored::RequestCa(key_to(*id, key, 0)),
+        CertAction::Sweep(now_secs) => Stored::Sweep(*now_secs),
+    };
+    stored::CertAction { action: Some(action) }
+}
+
+pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, CodecError> {
+    Ok(match action.action.ok_or(CodecError::UnknownAction)? {
+        Stored::Record(stored::NewCert { record, key, leaf }) => {
+            let record = record_from(needed("record", record)?)?;
+            let (serial, key) = (record.serial, key.map(key_from).transpose()?);
+            let shared = key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
+            CertAction::Record(Box::new(record), shared)
+        }
+        Stored::Revoke(revocation) => {
+            let Revocation { serial, reason, .. } = revocation_from(revocation)?;
+            CertAction::Revoke(serial, reason)
+        }
+        Stored::Renew(service) => CertAction::Renew(ServiceId::parse(&service)?),
+        Stored::Report(all) => CertAction::Report(
+            NodeId::parse(&all.node)?,
+            all.reports.into_iter().map(report_from).collect::<Result<_, _>>()?,
+        ),
+        Stored::PutProfile(profile) => {
+            let seen = profile.version;
+            CertAction::PutProfile(Box::new(profile_from(profile)?), seen)
+        }
+        Stored::RemoveProfile(name) => CertAction::RemoveProfile(name),
+        Stored::Replace(new) => CertAction::Replace(Box::new(Replacement {
+            expected: new.expected,
+            root: new.root.map(ca_from).transpose()?,
+            signer: ca_from(needed("signer", new.signer)?)?,
+            keys: new.keys.into_iter().map(key_from).collect::<Result<_, _>>()?,
+            is_immediate: new.is_immediate,
+        })),
+        Stored::Advance(version) => CertAction::Advance(version),
+        Stored::Abort(version) => CertAction::Abort(version),
+        Stored::RequestCa(key) => key_from(key).map(|(id, key)| CertAction::RequestCa(id, key))?,
+        Stored::Sweep(now_secs) => CertAction::Sweep(now_secs),
+    })
+}
+
+/// Returns the state as parts of a snapshot.
+pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::WorkloadPart> {
+    let start = stored::WorkloadStart {
+        authority: workload.authority.as_deref().map(authority_to),
+        requested_key: workload.requested_key.map(|id| id.to_string()),
+        revision: workload.revision,
+        revocation_index: workload.revocation_index,
+        exposed_index: workload.exposed_index,
+    };
+    let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
+    let keys = workload.keys.iter().map(|(id, key)| Part::Key(key_to(*id, &key.sealed, key.index)));
+    let profiles =
+        workload.profiles.values().map(|one| Part::Profile(profile_to(one, Some(one.version))));
+    let records = workload.records.after(None).map(|record| Part::Record(record_to(record)));
+    let shared = workload.shared.iter().map(|((service, grant), shared)| {
+        Part::Shared(stored::SharedCert {
+            service: service.to_string(),
+            grant: grant.to_string(),
+            serial: serial_to(shared.serial),
+            key: shared.key.to_string(),
+            leaf: shared.leaf.clone(),
+        })
+    });
+    let services = workload.services.iter().map(|(id, &ServiceRevision { changed, renewed })| {
+        Part::Service(stored::CertRevision { service: id.to_string(), changed, renewed })
+    });
+    let holdings =
+        workload.holdings.values().map(|one| Part::Holding(report_to(&one.report, one.at_secs)));
+    let all = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
+    all.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
+}
+
+pub(super) fn restore(
+    part: stored::WorkloadPart,
+    workload: &mut Workload,
+) -> Result<(), CodecError> {
+    match part.part.ok_or(CodecError::UnknownAction)? {
+        Part::Start(start) => {
+            workload.authority = start.authority.map(authority_from).transpose()?.map(Arc::new);
+            workload.requested_key =
+                start.requested_key.as_deref().map(ObjectId::parse).transpose()?;
+            workload.revision = start.revision;
+            workload.revocation_index = start.revocation_index;
+            workload.exposed_index = start.exposed_index;
+        }
+        Part::Key(key) => {
+            let (index, (id, sealed)) = (key.index, key_from(key)?);
+            workload.keys.insert(id, StoredKey { sealed, index });
+        }
+        Part::Profile(profile) => {
+            let (version, mut profile) = (profile.version(), profile_from(profile)?);
+            profile.version = version;
+            workload.profiles.insert(profile.name().to_owned(), Arc::new(profile));
+        }
+        Part::Record(record) => workload.records.insert(record_from(record)?),
+        Part::Shared(stored::SharedCert { service, grant, serial, key, leaf }) => {
+            let at = (ServiceId::parse(&service)?, ObjectId::parse(&grant)?);
+            let (serial, key) = (serial_from(&serial)?, ObjectId::parse(&key)?);
+            workload.shared.insert(at, Arc::new(SharedCertificate { serial, key, leaf }));
+        }
+        Part::Service(stored::CertRevision { service, changed, renewed }) => {
+            workload
+                .services
+                .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
+        }
+        Part::Holding(report) => {
+            let (at_secs, report) = (report.at_secs, report_from(report)?);
+            let at = (report.task, report.position);
+            workload.holdings.insert(at, Arc::new(Holding { report, at_secs }));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn record_to(record: &Record) -> stored::CertRecord {
+    let request = &record.request;
+    let (holder_kind, holder) = match request.holder {
+        Holder::User => (0, Vec::new()),
+        Holder::Service { service, grant } => (1, vec![service.object(), grant]),
+        Holder::Task { service, grant, task, node } => {
+            (2, vec![service.object(), grant, task.object(), node.object()])
+        }
+        Holder::Acme { key, account } => (3, vec![key, account]),
+    };
+    stored::CertRecord {
+        serial: serial_to(record.serial),
+        issuer: record.issuer.to_string(),
+        key: record.key.bytes().to_vec(),
+        profile: request.profile.clone(),
+        holder_kind,
+        holder: holder.iter().map(ToString::to_string).collect(),
+        owner: request.owner.clone(),
+        service: request.variables.service.clone(),
+        slot: request.variables.slot,
+        hostname: request.variables.hostname.clone(),
+        address: request.variables.address.map(|address| address.to_string()),
+        names: request.names.iter().map(ToString::to_string).collect(),
+        usage: usage_to(request.usage),
+        ttl_secs: request.ttl_secs,
+        replaces: request.replaces.map(serial_to),
+        profile_version: record.profile_version,
+        issued_secs: record.issued_secs,
+        expiry_secs: record.expiry_secs,
+        index: record.index,
+        revoked: record.revoked.map(revocation_to),
+        is_replaced: record.is_replaced,
+        is_archived: record.is_archived,
+    }
+}
+
+pub(super) fn record_from(record: stored::CertRecord) -> Result<Record, CodecError> {
+    let ids: Vec<_> =
+        record.holder.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
+    let holder = match (record.holder_kind, &ids[..]) {
+        (0, []) => Holder::User,
+        (1, &[service, grant]) => Holder::Service { service: service.into(), grant },
+        (2, &[service, grant, task, node]) => {
+            Holder::Task { service: service.into(), grant, task: task.into(), node: node.into() }
+        }
+        (3, &[key, account]) => Holder::Acme { key, account },
+        _ => return Err(CodecError::Range { field: "holder" }),
+    };
+    let address = record.address.map(|text| valid("address", text.parse().ok())).transpose()?;
+    let (service, slot, hostname) = (record.service, record.slot, record.hostname);
+    Ok(Record {
+        serial: serial_from(&record.serial)?,
+        issuer: ObjectId::parse(&record.issuer)?,
+        key: access::key_from(&record.key)?,
+        request: CertificateRequest {
+            profile: record.profile,
+            holder,
+            owner: record.owner,
+            variables: Variables { service, slot, hostname, address },
+            names: valid("name", record.names.iter().map(|name| Name::parse(name).ok()).collect())?,
+            usage: usage_from(record.usage)?,
+            ttl_secs: record.ttl_secs,
+            replaces: record.replaces.as_deref().map(serial_from).transpose()?,
+        },
+        profile_version: record.profile_version,
+        issued_secs: record.issued_secs,
+        expiry_secs: record.expiry_secs,
+        index: record.index,
+        revoked: record.revoked.map(revocation_from).transpose()?,
+        is_replaced: record.is_replaced,
+        is_archived: record.is_archived,
+    })
+}
+
+fn profile_to(profile: &Profile, version: Option<u64>) -> stored::CertProfile {
+    let spec = profile.spec().clone();
+    stored::CertProfile {
+        name: spec.name,
+        dns: spec.dns,
+        ip: spec.ip,
+        allows_wildcards: spec.allows_wildcards,
+        usage: usage_to(spec.usage),
+        ttl_secs: spec.ttl_secs,
+        max_ttl_secs: spec.max_ttl_secs,
+        common_name: spec.common_name,
+        trust_domain: spec.trust_domain,
+        per_hour: spec.per_hour,
+        version,
+    }
+}
+
+fn profile_from(profile: stored::CertProfile) -> Result<Profile, CodecError> {
+    let spec = ProfileSpec {
+        name: profile.name,
+        dns: profile.dns,
+        ip: profile.ip,
+        allows_wildcards: profile.allows_wildcards,
+        usage: usage_from(profile.usage)?,
+        ttl_secs: profile.ttl_secs,
+        max_ttl_secs: profile.max_ttl_secs,
+        common_name: profile.common_name,
+        trust_domain: profile.trust_domain,
+        per_hour: profile.per_hour,
+    };
+    valid("profile", Profile::parse(spec).ok())
+}
+
+fn authority_to(authority: &Authority) -> stored::CertAuthority {
+    let mut stored = stored::CertAuthority {
+        cas: authority.cas.iter().map(ca_to).collect(),
+        active: authority.active.to_string(),
+        version: authority.version,
+        is_reissuing: authority.phase == Phase::Reissuing,
+        ..stored::CertAuthority::default()
+    };
+    if let Phase::Distributing { next, since_index, since_secs } = authority.phase {
+        (stored.next, stored.since_index, stored.since_secs) =
+            (Some(next.to_string()), since_index, since_secs);
+    }
+    stored
+}
+
+fn authority_from(stored: stored::CertAuthority) -> Result<Authority, CodecError> {
+    let stored::CertAuthority { since_index, since_secs, version, .. } = stored;
+    let phase = match stored.next {
+        Some(next) => {
+            Phase::Distributing { next: ObjectId::parse(&next)?, since_index, since_secs }
+        }
+        None if stored.is_reissuing => Phase::Reissuing,
+        None => Phase::Stable,
+    };
+    let cas = stored.cas.into_iter().map(ca_from).collect::<Result<_, _>>()?;
+    let authority = Authority { cas, active: ObjectId::parse(&stored.active)?, phase, version };
+    valid("authority", Some(authority).filter(Authority::is_complete))
+}
+
+fn ca_to(ca: &Ca) -> stored::Ca {
+    let Ca { id, root, certificate, cross, subject, expiry_secs } = ca.clone();
+    let (id, root) = (id.to_string(), root.to_string());
+    stored::Ca { id, root, certificate, cross, subject, expiry_secs }
+}
+
+fn ca_from(ca: stored::Ca) -> Result<Ca, CodecError> {
+    let stored::Ca { id, root, certificate, cross, subject, expiry_secs } = ca;
+    let (id, root) = (ObjectId::parse(&id)?, ObjectId::parse(&root)?);
+    Ok(Ca { id, root, certificate, cross, subject, expiry_secs })
+}
+
+fn report_to(report: &TaskCertificateReport, at_secs: u64) -> stored::CertReport {
+    stored::CertReport {
+        task: report.task.to_string(),
+        position: report.position.into(),
+        serial: report.serial.map(serial_to),
+        revision: report.revision,
+        loaded_revision: report.loaded_revision,
+        error: report.error.clone(),
+        at_secs,
+    }
+}
+
+fn report_from(report: stored::CertReport) -> Result<TaskCertificateReport, CodecError> {
+    Ok(TaskCertificateReport {
+        task: TaskId::parse(&report.task)?,
+        position: valid("position", report.position.try_into().ok())?,
+        serial: report.serial.as_deref().map(serial_from).transpose()?,
+        revision: report.revision,
+        loaded_revision: report.loaded_revision,
+        error: report.error,
+    })
+}
+
+fn revocation_to(Revocation { serial, at_secs, reason }: Revocation) -> stored::CertRevocation {
+    stored::CertRevocation { serial: serial_to(serial), at_secs, reason: reason.code().into() }
+}
+
+fn revocation_from(stored: stored::CertRevocation) -> Result<Revocation, CodecError> {
+    let reason = valid("reason", stored.reason.try_into().ok().and_then(Reason::from_code))?;
+    Ok(Revocation { serial: serial_from(&stored.serial)?, at_secs: stored.at_secs, reason })
+}
+
+fn key_to(id: ObjectId, key: &Sealed, index: u64) -> stored::WorkloadKey {
+    stored::WorkloadKey { id: id.to_string(), key: Some(sealed_to(key)), index }
+}
+
+fn key_from(key: stored::WorkloadKey) -> Result<(ObjectId, Sealed), CodecError> {
+    Ok((ObjectId::parse(&key.id)?, sealed_from(key.key)?))
+}
+
+fn usage_to(usage: Option<Usage>) -> Option<String> {
+    usage.map(|usage| usage.as_str().to_owned())
+}
+
+fn usage_from(text: Option<String>) -> Result<Option<Usage>, CodecError> {
+    text.map(|text| valid("usage", Usage::parse(&text))).transpose()
+}
+
+pub(super) fn serial_to(serial: Serial) -> Vec<u8> {
+    serial.bytes().to_vec()
+}
+
+pub(super) fn serial_from(bytes: &[u8]) -> Result<Serial, CodecError> {
+    valid("serial", Serial::from_bytes(bytes))
+}
+
+fn valid<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+    value.ok_or(CodecError::Range { field })
+}

@@ -1,0 +1,134 @@
+//! The `CertAuthority` service, which manages the workload CA.
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::state::State;
+use coffer_core::workload::{Ca, Phase};
+use coffer_manager::CaChange;
+use coffer_os::clock;
+use coffer_pki::key::KeyDocument;
+use coffer_proto::v1;
+use coffer_proto::v1::cert_authority_server::CertAuthority;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert;
+use crate::node::Daemon;
+
+const BLOCKERS_SHOWN: usize = 10;
+/// Several times the size of a 4,096-bit RSA key in PEM.
+const KEY_BYTES_MAX: usize = 16 << 10;
+
+impl CertAuthority for Daemon {
+    async fn roots(
+        &self,
+        request: Request<v1::CertRootsRequest>,
+    ) -> Result<Response<v1::CertRootsResponse>, Status> {
+        let manager = self.manager()?;
+        manager.workload_view().await?;
+        let mut crls = String::new();
+        if request.get_ref().with_crls {
+            crls.extend(manager.workload_crls().await?.iter().map(|(_, crl)| crl.pem.as_str()));
+        }
+        Ok(Response::new(v1::CertRootsResponse {
+            roots: manager.workload_roots().unwrap_or_default(),
+            crls,
+        }))
+    }
+
+    async fn status(
+        &self,
+        request: Request<v1::CertAuthorityRequest>,
+    ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
+        self.ca_status(&request).await
+    }
+
+    async fn rotate(
+        &self,
+        request: Request<v1::RotateCertAuthorityRequest>,
+    ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
+        let step = v1::CertRotation::try_from(request.get_ref().step);
+        let change = match step.map_err(|_| Status::invalid_argument("unknown rotation step"))? {
+            v1::CertRotation::Signer => CaChange::Signer,
+            v1::CertRotation::Root => CaChange::Root,
+            v1::CertRotation::Compromised => CaChange::Compromised,
+            v1::CertRotation::Continue => CaChange::Continue,
+            v1::CertRotation::Finish => CaChange::Finish,
+            v1::CertRotation::Abort => CaChange::Abort,
+        };
+        let context = convert::request_context(&request, &[])?;
+        self.manager()?.change_workload_ca(&context, &change).await?;
+        self.ca_status(&request).await
+    }
+
+    async fn request(
+        &self,
+        request: Request<v1::CertAuthorityRequest>,
+    ) -> Result<Response<v1::CertAuthorityCsr>, Status> {
+        let context = convert::request_context(&request, &[])?;
+        let csr = self.manager()?.request_workload_ca(&context).await?;
+        Ok(Response::new(v1::CertAuthorityCsr { csr }))
+    }
+
+    async fn import(
+        &self,
+        mut request: Request<v1::ImportCertAuthorityRequest>,
+    ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
+        let v1::ImportCertAuthorityRequest { chain, key } = std::mem::take(request.get_mut());
+        let key = (!key.is_empty()).then(|| parse_key(&key)).transpose()?;
+        let context = convert::request_context(&request, &[])?;
+        self.manager()?.change_workload_ca(&context, &CaChange::Import { chain, key }).await?;
+        self.ca_status(&request).await
+    }
+}
+
+impl Daemon {
+    async fn ca_status<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
+        let (_, view, rights) = self.view_for(request).await?;
+        Ok(Response::new(status(&view.state, &rights)))
+    }
+}
+
+fn parse_key(pem: &[u8]) -> Result<KeyDocument, Status> {
+    let pem = Some(pem).filter(|pem| pem.len() <= KEY_BYTES_MAX);
+    pem.and_then(|pem| KeyDocument::from_pem(str::from_utf8(pem).ok()?).ok()).ok_or_else(|| {
+        Status::invalid_argument(
+            "expected one unencrypted PKCS #8 key (BEGIN PRIVATE KEY); convert it with: openssl pkey -in FILE",
+        )
+    })
+}
+
+fn status(state: &State, rights: &Rights) -> v1::CertAuthorityStatus {
+    let Some(authority) = &state.workload().authority else {
+        return v1::CertAuthorityStatus::default();
+    };
+    let role = |ca: &Ca| match ca.id {
+        id if id == authority.active || id == authority.root().id => "active",
+        _ if authority.is_next(ca) => "next",
+        _ => "retired",
+    };
+    let message = |ca: &Ca| v1::CaCert {
+        id: ca.id.to_string(),
+        is_root: ca.is_root(),
+        subject: ca.subject.clone(),
+        expires_at: ca.expiry_secs,
+        state: role(ca).to_owned(),
+        has_key: state.workload().keys.contains_key(&ca.id),
+    };
+    let phase = match authority.phase {
+        Phase::Stable => v1::CertRotationPhase::None,
+        Phase::Distributing { .. } => v1::CertRotationPhase::Distributing,
+        Phase::Reissuing => v1::CertRotationPhase::Reissuing,
+    };
+    let blockers = state.rotation_blockers(clock::now().secs());
+    let visible = blockers.iter().filter(|one| rights.may(Verb::See, Kind::Cert, &one.scope));
+    v1::CertAuthorityStatus {
+        cas: authority.cas.iter().map(message).collect(),
+        phase: phase.into(),
+        waiting_for: visible.take(BLOCKERS_SHOWN).map(|one| one.text.clone()).collect(),
+        waiting_count: u64::try_from(blockers.len()).unwrap_or(u64::MAX),
+        // The blockers that resolve themselves sort first.
+        needs_operator: blockers.first().is_some_and(|one| one.needs_operator),
+    }
+}

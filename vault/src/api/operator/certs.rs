@@ -1,0 +1,273 @@
+//! The `Certs` and `CertProfiles` services, for workload certificates and their profiles.
+
+use std::collections::BTreeSet;
+
+use coffer_core::access::{Kind, Verb};
+use coffer_core::name::ServiceName;
+use coffer_core::state::command::Action;
+use coffer_core::state::{CertificateStatus, TaskCertificateState};
+use coffer_core::workload::{CertAction, DEFAULT_PROFILE, Profile, ProfileSpec, Record};
+use coffer_manager::SignRequest;
+use coffer_os::clock;
+use coffer_pki::workload::{Csr, NAMES_MAX, Name, Reason, Serial, Usage};
+use coffer_proto::v1;
+use coffer_proto::v1::cert_profiles_server::CertProfiles;
+use coffer_proto::v1::certs_server::Certs;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert;
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+/// A page ends after this many names, or after this many records were examined.
+const PAGE_NAMES_MAX: usize = 1_000;
+const PAGE_SCAN_MAX: usize = 10_000;
+/// The number of tasks' certificates in a response. Those that need attention come first.
+const TASK_CERTS_MAX: usize = 4_000;
+
+impl Certs for Daemon {
+    async fn sign(
+        &self,
+        request: Request<v1::SignCertRequest>,
+    ) -> Result<Response<v1::SignCertResponse>, Status> {
+        let context = convert::request_context(&request, &[])?;
+        let asked = parse_sign(request.into_inner())?;
+        let signed = self.manager()?.sign_for_user(&context, &asked).await?;
+        Ok(Response::new(v1::SignCertResponse {
+            cert: Some(cert(&signed.record, CertificateStatus::Valid)),
+            chain: signed.chain,
+            roots: signed.roots,
+            is_shortened: signed.is_shortened,
+        }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListCertsRequest>,
+    ) -> Result<Response<v1::ListCertsResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let (asked, now_secs) = (request.get_ref(), clock::now().secs());
+        let name = given(&asked.name).map(Name::parse).transpose().map_err(invalid)?;
+        let is_wanted = |Record { request, .. }: &Record| {
+            let is =
+                |filter, value: &str| given(filter).is_none_or(|it| it.eq_ignore_ascii_case(value));
+            rights.may(Verb::See, Kind::Cert, request.scope())
+                && name.as_ref().is_none_or(|name| request.names.contains(name))
+                && is(&asked.profile, &request.profile)
+                && is(&asked.service, request.variables.service.as_deref().unwrap_or_default())
+        };
+        let after = given(&asked.after).map(parse_position).transpose()?;
+        let (mut page, mut names) = (v1::ListCertsResponse::default(), 0);
+        for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
+            let status = is_wanted(record).then(|| view.state.certificate_status(record, now_secs));
+            if let Some(status) = status.filter(|status| asked.all || status.is_in_use()) {
+                names += record.request.names.len();
+                page.certs.push(cert(record, status));
+            }
+            if names >= PAGE_NAMES_MAX || count >= PAGE_SCAN_MAX {
+                page.next = format!("{}.{}", record.expiry_secs, record.serial);
+                break;
+            }
+        }
+        Ok(Response::new(page))
+    }
+
+    async fn inspect(
+        &self,
+        request: Request<v1::InspectCertRequest>,
+    ) -> Result<Response<v1::Cert>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let record = rights.find_certificate(&view.state, &request.get_ref().serial).or_status()?;
+        Ok(Response::new(cert(record, view.state.certificate_status(record, clock::now().secs()))))
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<v1::RevokeCertRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let asked = request.get_ref();
+        let serial = rights.find_certificate(&view.state, &asked.serial).or_status()?.serial;
+        let reason = given(&asked.reason).map_or(Some(Reason::Unspecified), Reason::parse);
+        let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
+        self.change_certs(&request, CertAction::Revoke(serial, reason)).await
+    }
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewCertsRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let service = rights.find_service(&view.state, &request.get_ref().service).or_status()?;
+        self.change_certs(&request, CertAction::Renew(service.id)).await
+    }
+
+    async fn tasks(
+        &self,
+        request: Request<v1::TaskCertsRequest>,
+    ) -> Result<Response<v1::TaskCertsResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let (state, now_secs) = (&view.state, clock::now().secs());
+        let service = rights.find_service(state, &request.get_ref().service).or_status()?;
+        let mut all: Vec<_> = state.task_certificates(service).collect();
+        let omitted = all.len().saturating_sub(TASK_CERTS_MAX);
+        if omitted > 0 {
+            all.sort_by_cached_key(|one| (one.is_current(state, now_secs), one.is_loaded()));
+        }
+        let message = |one: &TaskCertificateState<'_>| v1::TaskCert {
+            task_id: one.task.id.to_string(),
+            task: one.task_name(),
+            node: state.node_name(one.task.node),
+            target: one.grant.target.clone(),
+            serial: one.record.map_or_else(String::new, |record| record.serial.to_string()),
+            expires_at: one.record.map_or(0, |record| record.expiry_secs),
+            is_current: one.is_current(state, now_secs),
+            is_loaded: one.is_loaded(),
+            error: one.holding.map_or_else(String::new, |holding| holding.report.error.clone()),
+            reported_at: one.holding.map_or(0, |holding| holding.at_secs),
+        };
+        Ok(Response::new(v1::TaskCertsResponse {
+            certs: all.iter().take(TASK_CERTS_MAX).map(message).collect(),
+            omitted: u64::try_from(omitted).unwrap_or(u64::MAX),
+        }))
+    }
+}
+
+impl CertProfiles for Daemon {
+    async fn put(
+        &self,
+        mut request: Request<v1::PutCertProfileRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let asked = request.get_mut().profile.take().unwrap_or_default();
+        let spec = ProfileSpec {
+            name: asked.name,
+            dns: asked.dns,
+            ip: asked.ip,
+            allows_wildcards: asked.allows_wildcards,
+            usage: parse_usage(&asked.usage)?,
+            ttl_secs: Some(asked.ttl_secs).filter(|secs| *secs > 0),
+            max_ttl_secs: Some(asked.max_ttl_secs).filter(|secs| *secs > 0),
+            common_name: asked.common_name,
+            trust_domain: asked.trust_domain,
+            per_hour: Some(asked.per_hour).filter(|count| *count > 0),
+        };
+        let (profile, expected) = (Profile::parse(spec).or_status()?, request.get_ref().expected);
+        self.change_certs(&request, CertAction::PutProfile(Box::new(profile), expected)).await
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListCertProfilesRequest>,
+    ) -> Result<Response<v1::ListCertProfilesResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let is_visible =
+            |name: &str| name == DEFAULT_PROFILE || rights.may(Verb::See, Kind::Cert, name);
+        let visible = view.state.workload().all_profiles().filter(|one| is_visible(one.name()));
+        let profiles = visible.map(|one| profile(&one)).collect();
+        Ok(Response::new(v1::ListCertProfilesResponse { profiles }))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveCertProfileRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let name =
+            given(&request.get_ref().name).ok_or_else(|| invalid("expected a profile's name"))?;
+        let name = Profile::parse_name(name).or_status()?;
+        self.change_certs(&request, CertAction::RemoveProfile(name)).await
+    }
+}
+
+impl Daemon {
+    async fn change_certs<T>(
+        &self,
+        request: &Request<T>,
+        action: CertAction,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let context = convert::request_context(request, &[])?;
+        let index = self.manager()?.act_for(context, Action::Cert(action)).await?.index;
+        Ok(Response::new(v1::ChangeResponse { index }))
+    }
+}
+
+fn given(text: &str) -> Option<&str> {
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn parse_sign(asked: v1::SignCertRequest) -> Result<SignRequest, Status> {
+    if asked.names.len() > NAMES_MAX {
+        return Err(invalid(format!("a certificate may have at most {NAMES_MAX} names")));
+    }
+    let csr = Csr::parse(&asked.csr).map_err(invalid)?;
+    let mut names = if asked.names.is_empty() {
+        csr.names().map_err(invalid)?
+    } else {
+        asked
+            .names
+            .iter()
+            .map(|name| Name::parse(name))
+            .collect::<Result<_, _>>()
+            .map_err(invalid)?
+    };
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    let service = given(&asked.service).map(ServiceName::parse).transpose().map_err(invalid)?;
+    Ok(SignRequest {
+        profile: Profile::parse_name(&asked.profile).or_status()?,
+        key: csr.key,
+        names,
+        service: service.map(|name| name.as_str().to_ascii_lowercase()),
+        usage: parse_usage(&asked.usage)?,
+        ttl_secs: asked.ttl_secs,
+    })
+}
+
+fn parse_usage(text: &str) -> Result<Option<Usage>, Status> {
+    let parse =
+        |text| Usage::parse(text).ok_or_else(|| invalid("the use must be server, client or both"));
+    given(text).map(parse).transpose()
+}
+
+fn parse_position(text: &str) -> Result<(u64, Serial), Status> {
+    let (secs, serial) = text.split_once('.').unwrap_or_default();
+    secs.parse().ok().zip(Serial::parse(serial)).ok_or_else(|| invalid("invalid page position"))
+}
+
+fn cert(record: &Record, status: CertificateStatus) -> v1::Cert {
+    let request = &record.request;
+    v1::Cert {
+        serial: record.serial.to_string(),
+        names: request.names.iter().map(ToString::to_string).collect(),
+        profile: request.profile.clone(),
+        holder: request.holder_name(),
+        usage: request.usage.map_or("", Usage::as_str).to_owned(),
+        issued_at: record.issued_secs,
+        expires_at: record.expiry_secs,
+        status: status.as_str().to_owned(),
+        revoked_at: record.revoked.map(|one| one.at_secs),
+        revocation_reason: record.revoked.map_or("", |one| one.reason.as_str()).to_owned(),
+        key_digest: format!("{:?}", record.key),
+        issuer: record.issuer.to_string(),
+    }
+}
+
+fn profile(profile: &Profile) -> v1::CertProfile {
+    let spec = profile.spec().clone();
+    v1::CertProfile {
+        name: spec.name,
+        dns: spec.dns,
+        ip: spec.ip,
+        allows_wildcards: spec.allows_wildcards,
+        usage: profile.usage().as_str().to_owned(),
+        ttl_secs: spec.ttl_secs.unwrap_or(0),
+        max_ttl_secs: spec.max_ttl_secs.unwrap_or(0),
+        common_name: spec.common_name,
+        trust_domain: spec.trust_domain,
+        per_hour: profile.per_hour(),
+        version: profile.version,
+    }
+}
