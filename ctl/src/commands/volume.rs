@@ -227,7 +227,11 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
         let versions = one.held.iter().map(|held| {
             format!("{}@{}", if held.name.is_empty() { &held.id } else { &held.name }, held.version)
         });
-        let versions = versions.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ");
+        let mut versions: Vec<_> = versions.collect::<BTreeSet<_>>().into_iter().collect();
+        if !one.certificates.is_empty() {
+            versions.push(format!("{} certificate", one.certificates));
+        }
+        let versions = versions.join(", ");
         let cells = [volume, &one.node_hostname, &one.kind, &one.name, &versions, &one.on_rotation];
         Row {
             cells: cells.map(str::to_owned).into(),

@@ -34,14 +34,14 @@ pub struct Keep {
     pub note: ::prost::alloc::vec::Vec<u8>,
 }
 /// A request from the daemon to a task's helper, which forwards it to the namespace's init process.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaunchRequest {
-    #[prost(oneof = "launch_request::Request", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "launch_request::Request", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub request: ::core::option::Option<launch_request::Request>,
 }
 /// Nested message and enum types in `LaunchRequest`.
 pub mod launch_request {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Request {
         #[prost(message, tag = "1")]
         Begin(super::Empty),
@@ -58,6 +58,34 @@ pub mod launch_request {
         Probe(u32),
         #[prost(message, tag = "7")]
         EndProbe(super::Empty),
+        #[prost(message, tag = "8")]
+        Notify(super::Notify),
+        /// Kills the command of a notification that has timed out.
+        #[prost(message, tag = "9")]
+        EndNotify(super::Empty),
+    }
+}
+/// Notifies a task's program of new certificates.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Notify {
+    /// Identifies the notification in the resulting report.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(oneof = "notify::Notification", tags = "2, 3, 4")]
+    pub notification: ::core::option::Option<notify::Notification>,
+}
+/// Nested message and enum types in `Notify`.
+pub mod notify {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Notification {
+        #[prost(sint32, tag = "2")]
+        Signal(i32),
+        /// A signal that is sent only if the program has a handler for it.
+        #[prost(sint32, tag = "3")]
+        HandledSignal(i32),
+        /// A shell command to run inside the task.
+        #[prost(string, tag = "4")]
+        Command(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -70,7 +98,7 @@ pub struct StopTask {
 /// A report from a task's helper to the daemon.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaunchReport {
-    #[prost(oneof = "launch_report::Report", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "launch_report::Report", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub report: ::core::option::Option<launch_report::Report>,
 }
 /// Nested message and enum types in `LaunchReport`.
@@ -95,6 +123,8 @@ pub mod launch_report {
         /// The error message from the Docker Engine.
         #[prost(string, tag = "8")]
         Refused(::prost::alloc::string::String),
+        #[prost(message, tag = "9")]
+        Notified(super::Probed),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -302,6 +332,35 @@ pub struct TaskRecord {
     pub former: ::prost::alloc::vec::Vec<u32>,
     #[prost(message, repeated, tag = "14")]
     pub values: ::prost::alloc::vec::Vec<TaskValue>,
+    /// In the order of the spec's certificates.
+    #[prost(message, repeated, tag = "15")]
+    pub certificates: ::prost::alloc::vec::Vec<HeldCertificate>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldCertificate {
+    #[prost(message, optional, tag = "1")]
+    pub current: ::core::option::Option<CertificateSet>,
+    #[prost(message, optional, tag = "2")]
+    pub former: ::core::option::Option<CertificateSet>,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub loaded_revision: u64,
+    /// False while a notification is pending.
+    #[prost(bool, tag = "5")]
+    pub is_loaded: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateSet {
+    #[prost(string, tag = "1")]
+    pub chain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub roots: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub created_at: u64,
+    /// The length of the key. The keys follow the task's values, in the order of their sets.
+    #[prost(uint64, tag = "4")]
+    pub key_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskFacts {

@@ -5675,6 +5675,9 @@ pub struct VolumeConsumer {
     /// "nothing", "signal" or "restart".
     #[prost(string, tag = "5")]
     pub on_rotation: ::prost::alloc::string::String,
+    /// "current" or "outdated", or empty if the consumer holds no certificate.
+    #[prost(string, tag = "6")]
+    pub certificates: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldVersion {

@@ -1144,6 +1144,65 @@ pub struct UpdateTaskStatusResponse {
     pub coffer_restart_turns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskCertificateRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    /// The certificate's position in the task's spec.
+    #[prost(uint32, tag = "2")]
+    pub position: u32,
+    /// A signing request for a new key, or empty if the service's tasks share a key.
+    #[prost(bytes = "vec", tag = "3")]
+    pub csr: ::prost::alloc::vec::Vec<u8>,
+    /// The serial number in the task's files, or empty.
+    #[prost(bytes = "vec", tag = "4")]
+    pub held: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskCertificateResponse {
+    #[prost(bytes = "vec", tag = "1")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    /// Absent if the task should keep its certificate and key.
+    #[prost(string, optional, tag = "2")]
+    pub chain: ::core::option::Option<::prost::alloc::string::String>,
+    /// The service's shared key, as PEM.
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub key: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(string, tag = "4")]
+    pub roots: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub revision: u64,
+    #[prost(uint64, tag = "6")]
+    pub renew_in_secs: u64,
+    #[prost(uint64, tag = "7")]
+    pub expires_at_secs: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportCertificatesRequest {
+    #[prost(string, tag = "1")]
+    pub session_id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<TaskCertificateReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskCertificateReport {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub position: u32,
+    /// The serial number in the task's files, or empty.
+    #[prost(bytes = "vec", tag = "3")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// The revision that the program started with, or was last notified of.
+    #[prost(uint64, tag = "5")]
+    pub loaded_revision: u64,
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCertificatesResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignmentsRequest {
     #[prost(string, tag = "1")]
     pub session_id: ::prost::alloc::string::String,
@@ -1307,6 +1366,9 @@ pub struct Task {
     /// The team's name prefix. The task counts against that team's share of the node's resources.
     #[prost(string, tag = "1003")]
     pub coffer_team: ::prost::alloc::string::String,
+    /// Rises when the node should request the task's certificates again.
+    #[prost(uint64, tag = "1004")]
+    pub coffer_certificates_revision: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {
@@ -1745,6 +1807,62 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "Assignments"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Coffer extensions: a node fetches the certificates of its own tasks, and reports their status.
+        pub async fn task_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TaskCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TaskCertificateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/docker.swarmkit.v1.Dispatcher/TaskCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "TaskCertificate"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn report_certificates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/docker.swarmkit.v1.Dispatcher/ReportCertificates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "docker.swarmkit.v1.Dispatcher",
+                        "ReportCertificates",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1794,6 +1912,21 @@ pub mod dispatcher_server {
             request: tonic::Request<super::AssignmentsRequest>,
         ) -> impl Future<Output = std::result::Result<
             tonic::Response<Self::AssignmentsStream>,
+            tonic::Status,
+        >> + Send;
+        /// Coffer extensions: a node fetches the certificates of its own tasks, and reports their status.
+        fn task_certificate(
+            &self,
+            request: tonic::Request<super::TaskCertificateRequest>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::TaskCertificateResponse>,
+            tonic::Status,
+        >> + Send;
+        fn report_certificates(
+            &self,
+            request: tonic::Request<super::ReportCertificatesRequest>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::ReportCertificatesResponse>,
             tonic::Status,
         >> + Send;
     }
@@ -2051,6 +2184,97 @@ pub mod dispatcher_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/docker.swarmkit.v1.Dispatcher/TaskCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct TaskCertificateSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::TaskCertificateRequest>
+                    for TaskCertificateSvc<T> {
+                        type Response = super::TaskCertificateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TaskCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::task_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TaskCertificateSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/docker.swarmkit.v1.Dispatcher/ReportCertificates" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportCertificatesSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<
+                        T: Dispatcher,
+                    > tonic::server::UnaryService<super::ReportCertificatesRequest>
+                    for ReportCertificatesSvc<T> {
+                        type Response = super::ReportCertificatesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportCertificatesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_certificates(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportCertificatesSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

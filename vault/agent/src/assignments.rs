@@ -102,7 +102,7 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
         reached: state(task.status.as_ref().map_or(0, |status| status.state))?,
         versions: versions.collect(),
         seen: task.coffer_seen,
-        certificates_revision: 0,
+        certificates_revision: task.coffer_certificates_revision,
     })
 }
 

@@ -31,6 +31,11 @@ const FILE_COPIES: usize = 2;
 /// The fixed memory cost of a file. It covers the file's FUSE nodes, or the one page that an
 /// in-memory file uses at minimum.
 const FILE_OVERHEAD: usize = 4096;
+/// The cost of a certificate's current and previous set in the supervisor's record.
+const SAVED_CERTIFICATE_BYTES: usize = 16 << 10;
+/// The room reserved for a certificate when its task starts, so that a full budget does not block a
+/// renewal with a longer chain or a second root.
+pub(super) const CERTIFICATE_HEADROOM_BYTES: usize = 32 << 10;
 
 /// The number of tasks that a team may start concurrently. On a machine with more cores than this,
 /// the number of cores is used instead.
@@ -98,6 +103,10 @@ impl Budget {
 }
 
 impl Charge {
+    pub(super) fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// Waits behind the team's other tasks, and yields to other teams. This way, a team with
     /// thousands of tasks delays another team's rotation by one step instead of thousands.
     pub(super) async fn take_turn(&self) {
@@ -152,7 +161,8 @@ impl Drop for Charge {
 /// Returns the cost of a task without its files. `value_bytes` counts each of its values once.
 pub(super) fn task_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
     let spec_bytes = usize::try_from(spec.memory_bytes()).unwrap_or(usize::MAX);
-    RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES
+    let certificate_bytes = spec.certificates.len() * SAVED_CERTIFICATE_BYTES;
+    RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES + certificate_bytes
 }
 
 /// Returns the memory cost of files. A FUSE file shares its value's bytes, unless it was rendered

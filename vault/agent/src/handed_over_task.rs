@@ -22,8 +22,10 @@ use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
 use coffer_runner::{DecodeError, TaskDescriptors, message};
 use coffer_service_spec::message::{task_from, task_to};
 
+use super::certificates::{CertificateSet, HeldCertificate};
 use super::delivery::{DeliveredDirectory, FileBackend};
 use super::task_files::{self, DeliveredFiles, Files};
+use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
 use super::templates::{Recipient, TemplateNode};
 use super::work::Value;
@@ -134,10 +136,11 @@ pub(super) struct SavedTask {
 }
 
 impl SavedTaskRecord {
-    /// Encodes a length-prefixed message followed by the raw values, so that the values are copied
+    /// Encodes a length-prefixed message followed by the raw values and keys, so that they are copied
     /// only once.
     fn encode(&self) -> Vec<u8> {
-        let TaskVersions { seen, files, is_healthy, unhealthy, values } = &self.versions;
+        let TaskVersions { seen, files, is_healthy, unhealthy, values, certificates } =
+            &self.versions;
         let value = |(key, value): (&ValueKey, &Value)| wire::TaskValue {
             class: u32::from(!key.class.is_secret()),
             object: key.object.to_string(),
@@ -162,10 +165,14 @@ impl SavedTaskRecord {
             // Either every file has a previous version or none does.
             former: files.iter().map_while(|file| file.former).collect(),
             values: values.iter().map(value).collect(),
+            certificates: certificates.iter().map(certificate_to).collect(),
         });
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
         let values = values.values().map(|value| value.content.expose());
-        [&length[..], &message].into_iter().chain(values).collect::<Vec<_>>().concat()
+        let sets =
+            certificates.iter().flat_map(|held| [&held.current].into_iter().chain(&held.former));
+        let keys = sets.map(|set| set.key.expose());
+        [&length[..], &message].into_iter().chain(values).chain(keys).collect::<Vec<_>>().concat()
     }
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {
@@ -188,8 +195,11 @@ impl SavedTaskRecord {
             let former = version(&message.former, at);
             FileVersions { grant: grant.clone(), wanted: shown, shown, former }
         };
+        let certificates =
+            message.certificates.into_iter().map(|one| certificate_from(one, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
+            certificates: certificates.collect::<io::Result<_>>()?,
             files: spec.grants.iter().enumerate().map(file).collect(),
             is_healthy: message.is_healthy,
             unhealthy: message.unhealthy,
@@ -230,6 +240,40 @@ impl SavedTaskRecord {
         all.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
         supervisor.keep(&key(id), &[], &all)
     }
+}
+
+fn certificate_to(held: &HeldCertificate) -> wire::HeldCertificate {
+    let set = |set: &CertificateSet| wire::CertificateSet {
+        chain: set.chain().to_owned(),
+        roots: set.roots().to_owned(),
+        created_at: set.created_at.nanos(),
+        key_bytes: u64::try_from(set.key.len()).unwrap_or(u64::MAX),
+    };
+    wire::HeldCertificate {
+        current: Some(set(&held.current)),
+        former: held.former.as_deref().map(set),
+        revision: held.revision,
+        loaded_revision: held.loaded_revision,
+        is_loaded: held.is_loaded,
+    }
+}
+
+/// Decodes a certificate, taking its keys from the front of `keys`.
+fn certificate_from(held: wire::HeldCertificate, keys: &mut &[u8]) -> io::Result<HeldCertificate> {
+    let mut set = |set: wire::CertificateSet| {
+        let length = usize::try_from(set.key_bytes).map_err(|_| DecodeError)?;
+        let key = keys.split_off(..length).ok_or(DecodeError)?;
+        let created_at = Timestamp::from_nanos(set.created_at);
+        let set = CertificateSet::parse(key, &set.chain, &set.roots, created_at);
+        set.map(Arc::new).map_err(io::Error::other)
+    };
+    Ok(HeldCertificate {
+        current: set(held.current.ok_or(DecodeError)?)?,
+        former: held.former.map(set).transpose()?,
+        revision: held.revision,
+        loaded_revision: held.loaded_revision,
+        is_loaded: held.is_loaded,
+    })
 }
 
 fn facts_to(facts: &Facts) -> wire::TaskFacts {
@@ -300,16 +344,24 @@ impl SavedTask {
         let (facts, here) = (facts.clone(), here.clone());
         let recipient =
             Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
-        let files = |version: fn(&FileVersions) -> Option<u32>| {
+        let files = |version: fn(&FileVersions) -> Option<u32>,
+                     set: fn(&HeldCertificate) -> &CertificateSet| {
             let filler = recipient.filler(WorkBudget::default());
-            task_files::files(&filler, task_files::owner(spec, *uid), versions, version)
+            let (owner, facts) = (task_files::owner(spec, *uid), recipient.facts.as_deref());
+            let mut files = task_files::files(&filler, owner, versions, version)?;
+            let sets = versions.certificates.iter().map(set);
+            files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
+            Ok::<_, RunError>(files)
         };
-        let now = files(|file| file.shown)
+        let now = files(|file| file.shown, |held| &held.current)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
         // The previous revision is optional. The current files work without it, and most tasks
         // never had one.
-        let has_changed = versions.files.iter().any(|file| file.former != file.shown);
-        let former = has_changed.then(|| files(|file| file.former)).and_then(Result::ok);
+        let has_changed = versions.files.iter().any(|file| file.former != file.shown)
+            || versions.certificates.iter().any(|held| held.former.is_some());
+        let former = has_changed
+            .then(|| files(|file| file.former, HeldCertificate::previous))
+            .and_then(Result::ok);
         let namespace = File::from(self.task_fds.namespace.try_clone()?);
         Ok(VisibleFiles { now, former, namespace: PidNamespace::of_file(namespace)? })
     }
@@ -346,6 +398,7 @@ mod tests {
             is_healthy: true,
             unhealthy: Some("why".to_owned()),
             values: BTreeMap::from([(key, value)]),
+            certificates: Vec::new(),
         };
         let labels = Labels::parse(BTreeMap::from([("a".to_owned(), "b".to_owned())])).unwrap();
         let service = ServiceId::from_entropy([4; 17]);

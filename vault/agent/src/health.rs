@@ -107,7 +107,8 @@ fn failures(retries: u32) -> String {
     }
 }
 
-fn last(probed: ProbeOutcome) -> String {
+/// Describes how a command ended.
+pub(super) fn last(probed: ProbeOutcome) -> String {
     match probed {
         ProbeOutcome::Exited(code) => format!("exited with code {code}"),
         ProbeOutcome::Signalled(signal) => format!("was killed by signal {signal}"),

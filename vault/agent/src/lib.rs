@@ -3,6 +3,7 @@
 
 pub mod assignments;
 mod budget;
+pub mod certificates;
 mod container_settings;
 mod containers;
 mod delivery;
@@ -44,6 +45,7 @@ use tokio::time::{Instant, sleep_until};
 use volumes::Volumes;
 
 pub use budget::Budget;
+use certificates::CertificateClient;
 use containers::Containers;
 pub use delivery::{Delivery, DeliveryContext, DeliveryError};
 pub use handed_over_task::HandedOverTask;
@@ -91,6 +93,7 @@ struct Agent {
     works: watch::Sender<Arc<Work>>,
     setup: Arc<AgentSetup>,
     reports: Reports,
+    certificates: Arc<CertificateClient>,
     /// The channel for sending instructions to each running task.
     running: BTreeMap<TaskId, watch::Sender<Order>>,
     /// Every task that this process has started and that the cluster still lists. If such a task is
@@ -128,7 +131,10 @@ async fn serve(
             held.iter().map(|task| task.id),
         )
     });
+    let certificates = Arc::new(CertificateClient::new(roles.clone()));
+    let mut certificate_reports = Box::pin(certificates.forward_reports());
     let mut agent = Agent {
+        certificates: Arc::clone(&certificates),
         works: watch::Sender::new(Arc::default()),
         reports: Reports::start(roles.clone()),
         here,
@@ -151,6 +157,7 @@ async fn serve(
         tokio::select! {
             () = agent.follow_role(role, is_first) => {}
             () = &mut readers => {}
+            () = &mut certificate_reports => {}
             changed = roles.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
@@ -159,6 +166,7 @@ async fn serve(
         agent.works.send_replace(Arc::default());
         is_first = false;
     }
+    drop(certificate_reports);
     agent.end().await;
 }
 
@@ -293,6 +301,7 @@ impl Agent {
             facts,
             setup,
             reports,
+            certificates: Arc::clone(&self.certificates),
             user_lease,
             charge,
             here,

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::AgentSetup;
 use super::budget::Charge;
+use super::certificates::{CertificateClient, Renewals, Renewer};
 use super::containers::Containers;
 use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
 use super::health::{self, HealthState};
@@ -116,6 +117,7 @@ pub(super) struct Job {
     pub facts: Option<Arc<Facts>>,
     pub setup: Arc<AgentSetup>,
     pub reports: Reports,
+    pub certificates: Arc<CertificateClient>,
     pub user_lease: UserLease,
     pub charge: Charge,
     pub here: TemplateNode,
@@ -160,7 +162,8 @@ impl Job {
         let mut versions = TaskVersions::new(&self.spec.grants);
         let _ours =
             self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
-        let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
+        let mut renewer = Renewer::new(&self, works.clone());
+        let begun = self.begin(beginning, &mut versions, &mut renewer, &works, &mut orders).await;
         let Some(mut begun) = begun else { return self.leave_volumes() };
         self.reports.name_container(begun.container.take());
         self.note_unaudited(&begun.delivered, &versions);
@@ -169,22 +172,20 @@ impl Job {
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
         }
-        self.live(begun, versions, works, orders).await;
+        let renewals = renewer.start(&self, &versions.certificates, begun.running.prober());
+        self.live(begun, versions, renewals, works, orders).await;
     }
 
     async fn live(
         self,
         StartedTask { delivered, mut running, task_fds, .. }: StartedTask,
         mut versions: TaskVersions,
+        mut renewals: Renewals,
         mut works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<Order>,
     ) {
         let id = self.task;
-        let engine = self.containers.as_ref().map(|containers| containers.engine.clone());
-        // The previous daemon may already have found the task healthy.
-        let mut health =
-            health::watch(self.spec.health.clone(), running.prober(), engine, versions.is_healthy);
-        versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
+        let mut health = self.watch_health(&running, &mut versions);
         let init_pid = running.init_pid();
         self.keep(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
@@ -213,25 +214,25 @@ impl Job {
                         stop.signal(signal.number().into()).await.ok();
                     }
                 }
+                Some(update) = renewals.updates.recv(), if last_order == Order::Run => tokio::select! {
+                    biased;
+                    _ = next_order(&mut orders, last_order) => {}
+                    () = self.update_certificates(update, &delivered, &mut versions, keep) => {}
+                },
                 () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
                     revoke_at = None;
                     self.revoke(&delivered, &mut versions);
                     keep(&versions);
                 }
                 now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    let why = if let HealthState::Unhealthy(why) = now { Some(why) } else { None };
-                    (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
-                    // Save the health state first, or the next daemon would misreport why the task
-                    // exited.
-                    keep(&versions);
-                    if let Some(why) = versions.unhealthy.as_ref().filter(|_| last_order == Order::Run) {
-                        tracing::info!(task = %id, why, "stopping an unhealthy task");
+                    if self.set_health(now, &mut versions, keep) && last_order == Order::Run {
+                        tracing::info!(task = %id, why = versions.unhealthy, "stopping an unhealthy task");
+                        renewals.stop();
                         self.stop(&stop, self.spec.stop.grace_ns).await;
-                    } else if versions.unhealthy.is_none() {
-                        self.report(&versions);
                     }
                 }
                 order = next_order(&mut orders, last_order), if last_order < Order::Kill => {
+                    renewals.stop();
                     if order == Order::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
@@ -244,7 +245,7 @@ impl Job {
             }
         };
         outputs.await;
-        drop(delivered);
+        drop((renewals, delivered));
         self.setup.logs.end(id, self.setup.budget.for_ended());
         self.leave_volumes();
         self.report_end(&exit, last_order > Order::Run, versions.unhealthy, task_fds.is_some())
@@ -281,13 +282,15 @@ impl Job {
         &self,
         beginning: TaskOrigin,
         versions: &mut TaskVersions,
+        renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
     ) -> Option<StartedTask> {
         let id = self.task;
         let begun = match beginning {
             TaskOrigin::New(work) => {
-                let Some(begun) = self.start_unless_stopped(work, versions, works, orders).await
+                let Some(begun) =
+                    self.start_unless_stopped(work, versions, renewer, works, orders).await
                 else {
                     self.reports.ended(id, TaskState::Shutdown, "", None);
                     return None;
@@ -306,7 +309,7 @@ impl Job {
                     None => self.resume_files(versions).await,
                 };
                 if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
-                    self.publish_to_volumes(files);
+                    self.publish_to_volumes(files, versions);
                 }
                 return Some(begun);
             }
@@ -322,16 +325,20 @@ impl Job {
         None
     }
 
-    /// Starts the task, unless it is stopped while its templates are waiting to be rendered or its
-    /// image is being pulled.
+    /// Starts the task, unless it is stopped while it waits for certificates, templates or an image.
     async fn start_unless_stopped(
         &self,
         work: Arc<Work>,
         versions: &mut TaskVersions,
+        renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
     ) -> Option<Result<StartedTask, RunError>> {
         let preparing = async {
+            let work = match self.fetch_certificates(work, versions, renewer, works.clone()).await {
+                Ok(work) => work,
+                Err(error) => return (None, Err(error)),
+            };
             let start = self.charge.begin_start().await;
             (start, self.prepare(newest(works, self.task, work), versions).await)
         };
@@ -368,6 +375,36 @@ impl Job {
         };
         self.charge.take_turn().await;
         newest(works, self.task, work)
+    }
+
+    fn watch_health(
+        &self,
+        running: &RunningTask,
+        versions: &mut TaskVersions,
+    ) -> watch::Receiver<HealthState> {
+        let engine = self.containers.as_ref().map(|containers| containers.engine.clone());
+        // The previous daemon may already have found the task healthy.
+        let mut health =
+            health::watch(self.spec.health.clone(), running.prober(), engine, versions.is_healthy);
+        versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
+        health
+    }
+
+    /// Records a change in the task's health. Returns whether the task has become unhealthy.
+    fn set_health(
+        &self,
+        now: HealthState,
+        versions: &mut TaskVersions,
+        keep: impl Fn(&TaskVersions),
+    ) -> bool {
+        let why = if let HealthState::Unhealthy(why) = now { Some(why) } else { None };
+        (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
+        // Save the health state first, or the next daemon would misreport why the task exited.
+        keep(versions);
+        if versions.is_healthy {
+            self.report(versions);
+        }
+        !versions.is_healthy
     }
 
     /// Sends the stop signal to the task's command.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coffer_core::service::assignment::Facts;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::VOLUME_LABEL;
 use coffer_core::service::{Delivery, Follow, Signal};
 use coffer_os::error_chain::chain;
 
-use super::budget::{files_cost, task_cost};
+use super::budget::{CERTIFICATE_HEADROOM_BYTES, files_cost, task_cost};
+use super::certificates::{HeldCertificate, Update};
 use super::handed_over_task::SavedBackend;
 use super::run::Job;
 use super::task_files::{self, DeliveredFiles, Files};
@@ -51,17 +53,26 @@ impl Job {
 
     /// Charges a task inherited from the previous daemon to the budget, and returns its files.
     pub(super) async fn resume_files(&self, versions: &TaskVersions) -> Option<Files> {
-        let value_bytes = versions.wanted_bytes(&Values::Opened(versions.values.clone()));
-        self.charge.force(task_cost(&self.spec, value_bytes));
+        let headroom = versions.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
+        self.charge.force(self.opened_cost(versions) + headroom);
         self.fill_files(versions).await.ok().inspect(|files| self.charge.force(self.cost_of(files)))
     }
 
+    /// Returns the cost of a task whose values are already decrypted, not including its files.
+    fn opened_cost(&self, versions: &TaskVersions) -> usize {
+        task_cost(&self.spec, versions.wanted_bytes(&Values::Opened(versions.values.clone())))
+    }
+
     async fn fill_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
-        let (owner, versions) = (self.owner(), versions.clone());
-        let recipient = self.recipient();
-        recipient
+        let (owner, facts) = (self.owner(), self.facts.as_deref());
+        let sets = versions.certificates.iter().map(|held| held.current.as_ref());
+        let certificates = task_files::certificate_files(&self.spec, facts, owner, sets)?;
+        let (recipient, versions) = (self.recipient(), versions.clone());
+        let mut files = recipient
             .fill(move |filler| task_files::files(filler, owner, &versions, |file| file.wanted))
-            .await
+            .await?;
+        files.secrets.extend(certificates);
+        Ok(files)
     }
 
     fn cost_of(&self, files: &Files) -> usize {
@@ -76,6 +87,7 @@ impl Job {
         tracing::warn!(task = %self.task, "revoked the secrets of a removed task that is still stopping");
         delivered.revoke();
         versions.values.clear();
+        versions.certificates.clear();
         self.leave_volumes();
     }
 
@@ -86,7 +98,11 @@ impl Job {
     }
 
     /// Publishes the task's files to the volume named after its service.
-    pub(super) fn publish_to_volumes(&self, Files { mut secrets, configs }: Files) {
+    pub(super) fn publish_to_volumes(
+        &self,
+        Files { mut secrets, configs }: Files,
+        versions: &TaskVersions,
+    ) {
         let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
         if self.spec.delivery == Delivery::Strict {
             return volumes.refuse(&facts.service_name);
@@ -101,7 +117,11 @@ impl Job {
             file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
             file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
         }
-        let source = Source { task: self.task, service: facts.service, files: secrets };
+        let sets = versions.certificates.iter().map(HeldCertificate::previous);
+        let former_certificates =
+            task_files::certificate_files(&self.spec, Some(facts), own, sets).unwrap_or_default();
+        let source =
+            Source { task: self.task, service: facts.service, files: secrets, former_certificates };
         volumes.publish(&facts.service_name, source);
     }
 
@@ -118,7 +138,15 @@ impl Job {
         // Skip tasks that exist only to supply a volume, because they never read the files
         // themselves.
         if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
-            self.setup.delivery.opens().gaps((self.task, facts.service), &versions.held(), reason);
+            let mut held = versions.held();
+            let object = facts.service.object();
+            held.extend(
+                versions
+                    .certificates
+                    .iter()
+                    .map(|one| HeldVersion { object, version: one.current.version }),
+            );
+            self.setup.delivery.opens().gaps((self.task, facts.service), &held, reason);
         }
     }
 
@@ -159,7 +187,7 @@ impl Job {
             Ok((next, files)) => {
                 *versions = next;
                 self.note_unaudited(delivered, versions);
-                self.publish_to_volumes(files);
+                self.publish_to_volumes(files, versions);
                 tracing::info!(task = %id, "the task's secrets changed");
                 signal
             }
@@ -173,8 +201,49 @@ impl Job {
         self.report(versions);
         signal_to_send
     }
+
+    /// Saves the new state of the task's certificates, and switches their files if they changed.
+    pub(super) async fn update_certificates(
+        &self,
+        Update { certificates, changes_files, done }: Update,
+        delivered: &DeliveredFiles,
+        versions: &mut TaskVersions,
+        keep: impl Fn(&TaskVersions),
+    ) {
+        let mut next = TaskVersions { certificates, ..versions.clone() };
+        // A renewal must not deliver secret versions that the task does not follow.
+        next.files.iter_mut().for_each(|file| file.wanted = file.shown);
+        let outcome = if changes_files {
+            self.switch(&next, delivered, &keep).await.inspect_err(|_| keep(versions))
+        } else {
+            keep(&next);
+            Ok(())
+        };
+        if outcome.is_ok() {
+            versions.certificates = next.certificates;
+        }
+        done.send(outcome).ok();
+    }
+
+    async fn switch(
+        &self,
+        next: &TaskVersions,
+        delivered: &DeliveredFiles,
+        keep: impl Fn(&TaskVersions),
+    ) -> Result<(), String> {
+        self.charge.take_turn().await;
+        let cost = self.opened_cost(next) + delivered.old_bytes();
+        let files = self.files(cost, next).await.map_err(|error| chain(&error))?;
+        // Save first, or the next daemon could restore the old certificate.
+        keep(next);
+        delivered.secrets.replace(files.secrets.clone()).map_err(|error| chain(&error))?;
+        self.note_unaudited(delivered, next);
+        self.publish_to_volumes(files, next);
+        tracing::info!(task = %self.task, "the task's certificates changed");
+        Ok(())
+    }
 }
 
-fn is_volume(facts: &Facts) -> bool {
+pub(super) fn is_volume(facts: &Facts) -> bool {
     facts.labels.as_map().contains_key(VOLUME_LABEL)
 }

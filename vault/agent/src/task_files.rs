@@ -2,9 +2,11 @@
 //! makes them available to the task.
 
 use coffer_core::secret::Class;
+use coffer_core::service::assignment::Facts;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
 use coffer_fusefs::{AccessScope, File, FileName};
 
+use super::certificates::CertificateSet;
 use super::delivery::{DeliveredDirectory, ReplaceError};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
@@ -74,7 +76,7 @@ pub(super) fn owner(spec: &TaskSpec, user_lease: u32) -> (u32, u32) {
     spec.user.map_or((user_lease, user_lease), |RunAs { uid, gid }| (uid, gid))
 }
 
-/// Builds a task's files, using `version` to select the version of each.
+/// Builds a task's secrets and configs, using `version` to select the version of each.
 pub(super) fn files(
     filler: &Renderer<'_>,
     owner: (u32, u32),
@@ -101,6 +103,22 @@ pub(super) fn files(
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
     Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
+}
+
+/// Builds the files of a task's certificates, given one set for each.
+pub(super) fn certificate_files<'a>(
+    spec: &TaskSpec,
+    facts: Option<&Facts>,
+    owner: (u32, u32),
+    sets: impl Iterator<Item = &'a CertificateSet>,
+) -> Result<Vec<File>, RunError> {
+    let mut files = Vec::new();
+    for (grant, set) in spec.certificates.iter().zip(sets) {
+        let removed =
+            || RunError::Certificate(grant.target.clone(), "its service was removed".to_owned());
+        files.extend(set.files(grant, facts.ok_or_else(removed)?.service, owner)?);
+    }
+    Ok(files)
 }
 
 /// Returns the name of a grant's file within its directory. A target outside that directory becomes

@@ -20,7 +20,8 @@ use coffer_runner::{
 };
 use tokio::sync::watch;
 
-use super::budget::OverBudget;
+use super::budget::{CERTIFICATE_HEADROOM_BYTES, OverBudget, task_cost};
+use super::certificates::Renewer;
 use super::containers::STAGING_PREFIX;
 use super::delivery::{DeliveryError, ReplaceError, TaskIdentity};
 use super::image_credentials::{self, NoCredentials};
@@ -53,6 +54,8 @@ pub(super) enum RunError {
     Value { class: Class, name: String, source: ValueError },
     #[error("{class} {name}")]
     Template { class: Class, name: String, source: RenderError },
+    #[error("certificate {0}: {1}")]
+    Certificate(String, String),
     #[error("cannot render the task's environment and hostname")]
     Filling(#[from] RenderError),
     #[error("the template produced an invalid hostname")]
@@ -111,6 +114,29 @@ impl RenderedSettings {
 }
 
 impl Job {
+    /// Waits for the task's certificates, and returns the assignments to start it from.
+    pub(super) async fn fetch_certificates(
+        &self,
+        work: Arc<Work>,
+        versions: &mut TaskVersions,
+        renewer: &mut Renewer,
+        mut works: watch::Receiver<Arc<Work>>,
+    ) -> Result<Arc<Work>, RunError> {
+        if self.spec.certificates.is_empty() {
+            return Ok(work);
+        }
+        // The wait may outlast a demotion, and `work` may hold a reference to the manager.
+        drop(work);
+        // Do not spend signatures on a task that cannot fit.
+        self.charge.raise(task_cost(&self.spec, 0))?;
+        versions.certificates = renewer.fetch_first(self).await?;
+        let is_assigned = |work: &Arc<Work>| work.assignments.contains_key(&self.task);
+        let Ok(work) = works.wait_for(is_assigned).await.map(|work| Arc::clone(&work)) else {
+            return std::future::pending().await;
+        };
+        Ok(work)
+    }
+
     /// Decrypts the task's values and renders its templates. This is cancel-safe.
     pub(super) async fn prepare(
         &self,
@@ -126,7 +152,8 @@ impl Job {
         // node is demoted.
         drop(work);
         let texts = self.recipient().fill(RenderedSettings::fill).await?;
-        let files = self.files(cost + texts.bytes(), versions).await?;
+        let headroom = self.spec.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
+        let files = self.files(cost + headroom + texts.bytes(), versions).await?;
         Ok(RenderedTask { texts, files, registry })
     }
 

@@ -6,6 +6,7 @@ use coffer_core::service::Grant;
 use coffer_core::service::assignment::{Assignment, ValueKey};
 use coffer_core::service::task::HeldVersion;
 
+use super::certificates::HeldCertificate;
 use super::task_start::RunError;
 use super::work::{Value, Values};
 
@@ -23,6 +24,8 @@ pub(super) struct TaskVersions {
     /// The decrypted current and previous values of the task's files. They may no longer be
     /// available anywhere else.
     pub values: BTreeMap<ValueKey, Value>,
+    /// The certificates in the task's files, in the order of its spec.
+    pub certificates: Vec<HeldCertificate>,
 }
 
 /// The versions of one granted secret or config. A field is `None` if there is no such version. The

@@ -357,6 +357,19 @@ impl Volumes {
         }
     }
 
+    /// Returns whether all consumers of a volume are known to have loaded its current certificates.
+    /// That is never known of a container that did not opt in to a signal or a restart.
+    pub(crate) fn are_certificates_loaded(&self, name: &str) -> bool {
+        let inner = self.inner.lock();
+        let Some(source) = inner.source(name) else { return true };
+        let (current, service) = (source.held(), source.service.object());
+        let is_current = |held: &HeldVersion| held.object != service || current.contains(held);
+        let mut units = inner.ledger.loads.values().filter(|load| load.name == name);
+        let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);
+        units.all(|load| load.held.iter().all(is_current))
+            && containers.all(|(_, one)| !one.note.is_empty() && one.held.iter().all(is_current))
+    }
+
     /// Returns the audit record for an opened volume file. If the file cannot be identified,
     /// records an audit gap instead.
     fn identify(&self, file: &Stat) -> Option<OpenDetails> {

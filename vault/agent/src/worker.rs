@@ -18,7 +18,7 @@ use coffer_core::limits::{
 };
 use coffer_core::node::manager_list::{ListedManager, TrustedManagers};
 use coffer_core::node::{Availability, Role};
-use coffer_manager::client::certificate::certify;
+use coffer_manager::client::certificate::{ANY_MANAGER, certify};
 use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::{CLUSTER, ManagerError};
 use coffer_memory::GuardError;
@@ -35,11 +35,13 @@ use coffer_storage::home::{self, Home};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::worker::Peer;
 use coffer_storage::{identity, managers, rollovers, worker as known_file};
-use coffer_tls::{Tls, TlsError};
+use coffer_tls::{Tls, TlsError, dial_once};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
 pub use assigned::WorkerAssignments;
@@ -261,6 +263,16 @@ impl Worker {
         let remembered = self.remembered();
         let keys = remembered.managers.iter().flat_map(|manager| &manager.keys);
         self.tls.client_of(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
+    }
+
+    /// Opens a connection that the session's manager serves itself, even if it is a follower.
+    pub(crate) async fn dial_directly(&self) -> Result<Channel, Status> {
+        let peer = self.seen().through;
+        let peer =
+            peer.ok_or_else(|| Status::unavailable("this node has no session with a manager"))?;
+        let client = self.client().map_err(|error| Status::internal(error.to_string()))?;
+        let channel = dial_once(client, &peer.addr, ANY_MANAGER).await;
+        channel.map_err(|_| Status::unavailable(format!("cannot connect to {}", peer.addr)))
     }
 
     /// Returns whether the given list matches this worker's known managers.

@@ -4,11 +4,13 @@
 use coffer_proto::processes as wire;
 use coffer_proto::processes::launch_report::Report as WireReport;
 use coffer_proto::processes::launch_request::Request as WireRequest;
+use coffer_proto::processes::notify::Notification as WireNotification;
 use coffer_proto::processes::task_end::End;
 
 use super::error::{Failure, LaunchStep};
 use super::limits::SUBJECT_BYTES_MAX;
 use super::message::{self, DecodeError};
+use super::notification::Notification;
 
 /// A message from the daemon to the helper, or from the helper to the init process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +29,10 @@ pub(super) enum Request {
     Probe { number: u32 },
     /// Kill the health check, which has timed out.
     EndProbe,
+    /// Notify the program of new certificates, and report the outcome.
+    Notify { number: u32, notification: Notification },
+    /// Kill the notification's command, which has timed out.
+    EndNotify,
     /// An unrecognized request from a newer daemon.
     Unknown,
 }
@@ -51,6 +57,11 @@ pub(super) enum Report {
     Ended(TaskEnd),
     /// A health check has finished.
     Probed {
+        number: u32,
+        end: TaskEnd,
+    },
+    /// A notification has finished.
+    Notified {
         number: u32,
         end: TaskEnd,
     },
@@ -92,6 +103,15 @@ impl Request {
             }
             Self::Probe { number } => Some(WireRequest::Probe(number)),
             Self::EndProbe => Some(WireRequest::EndProbe(empty)),
+            Self::Notify { number, notification } => {
+                let notification = Some(match notification {
+                    Notification::Signal(signal) => WireNotification::Signal(signal),
+                    Notification::HandledSignal(signal) => WireNotification::HandledSignal(signal),
+                    Notification::Command(command) => WireNotification::Command(command),
+                });
+                Some(WireRequest::Notify(wire::Notify { number, notification }))
+            }
+            Self::EndNotify => Some(WireRequest::EndNotify(empty)),
             Self::Unknown => None,
         };
         message::encode(&wire::LaunchRequest { request })
@@ -109,6 +129,18 @@ impl Request {
             }
             Some(WireRequest::Probe(number)) => Self::Probe { number },
             Some(WireRequest::EndProbe(_)) => Self::EndProbe,
+            Some(WireRequest::Notify(wire::Notify { number, notification })) => {
+                let notification = match notification {
+                    Some(WireNotification::Signal(signal)) => Notification::Signal(signal),
+                    Some(WireNotification::HandledSignal(signal)) => {
+                        Notification::HandledSignal(signal)
+                    }
+                    Some(WireNotification::Command(command)) => Notification::Command(command),
+                    None => return Ok(Self::Unknown),
+                };
+                Self::Notify { number, notification }
+            }
+            Some(WireRequest::EndNotify(_)) => Self::EndNotify,
             None => Self::Unknown,
         })
     }
@@ -171,6 +203,10 @@ impl Report {
                 number: *number,
                 end: Some(end.to_message()),
             })),
+            Self::Notified { number, end } => Some(WireReport::Notified(wire::Probed {
+                number: *number,
+                end: Some(end.to_message()),
+            })),
             Self::Created { container, warnings, check } => {
                 Some(WireReport::Created(wire::ContainerCreated {
                     container: container.clone(),
@@ -200,6 +236,9 @@ impl Report {
             Some(WireReport::Ended(end)) => Self::Ended(TaskEnd::of(Some(end))?),
             Some(WireReport::Probed(wire::Probed { number, end })) => {
                 Self::Probed { number, end: TaskEnd::of(end)? }
+            }
+            Some(WireReport::Notified(wire::Probed { number, end })) => {
+                Self::Notified { number, end: TaskEnd::of(end)? }
             }
             Some(WireReport::Created(wire::ContainerCreated { container, warnings, check })) => {
                 Self::Created { container, warnings, check }

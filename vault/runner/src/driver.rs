@@ -23,12 +23,19 @@ use super::task::{TaskExit, TaskMounts};
 /// `Failed`.
 const REPORTS_QUEUED_MAX: usize = 4;
 
+/// The number and result of the latest health check, and of the latest notification.
+#[derive(Debug, Default)]
+pub(super) struct Outcomes {
+    pub(super) check: Option<(u32, TaskEnd)>,
+    pub(super) notification: Option<(u32, TaskEnd)>,
+}
+
 /// The caller's handle to a running helper. Dropping it stops the helper and its task.
 pub(super) struct Helper {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) reports: mpsc::Receiver<Report>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
-    pub(super) probed: watch::Receiver<Option<(u32, TaskEnd)>>,
+    pub(super) probed: watch::Receiver<Outcomes>,
     pub(super) stdout: ChildStdout,
     pub(super) stderr: ChildStderr,
     /// A duplicate of the socket, so that another process can take over the task later.
@@ -57,7 +64,7 @@ pub(super) fn start(
     let stderr = child.stderr.take().expect("stderr was configured as a pipe");
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
     let (to_caller, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
-    let (probes, probed) = watch::channel(None);
+    let (probes, probed) = watch::channel(Outcomes::default());
     let reports_to = (to_caller, probes);
     let exit = drive(Driver { socket, child: Some(child), requests, reports: reports_to });
     Ok(Helper { requests: to_driver, reports, exit, probed, stdout, stderr, socket: again })
@@ -76,7 +83,7 @@ fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
 pub(super) struct HelperChannels {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
-    pub(super) probed: watch::Receiver<Option<(u32, TaskEnd)>>,
+    pub(super) probed: watch::Receiver<Outcomes>,
 }
 
 /// Adopts a helper that another process started. The helper's current parent is responsible for
@@ -84,7 +91,7 @@ pub(super) struct HelperChannels {
 pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
     let socket = AsyncChannel::of(socket)?;
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
-    let (probes, probed) = watch::channel(None);
+    let (probes, probed) = watch::channel(Outcomes::default());
     let reports = (mpsc::channel(1).0, probes);
     let exit = drive(Driver { socket, child: None, requests, reports });
     Ok(HelperChannels { requests: to_driver, exit, probed })
@@ -118,8 +125,8 @@ struct Driver {
     /// The helper process, or `None` if a previous daemon started it.
     child: Option<Child>,
     requests: mpsc::Receiver<Request>,
-    /// The channels for one-time reports and for health check results.
-    reports: (mpsc::Sender<Report>, watch::Sender<Option<(u32, TaskEnd)>>),
+    /// The channels for one-time reports and for the results of checks and notifications.
+    reports: (mpsc::Sender<Report>, watch::Sender<Outcomes>),
 }
 
 impl Driver {
@@ -163,7 +170,11 @@ impl Driver {
         match Report::decode(&message.bytes) {
             Ok(Report::Ended(end)) => Ok(Some(end)),
             Ok(Report::Probed { number, end }) => {
-                self.reports.1.send_replace(Some((number, end)));
+                self.reports.1.send_modify(|latest| latest.check = Some((number, end)));
+                Ok(None)
+            }
+            Ok(Report::Notified { number, end }) => {
+                self.reports.1.send_modify(|latest| latest.notification = Some((number, end)));
                 Ok(None)
             }
             Ok(Report::Unknown) => Ok(None),

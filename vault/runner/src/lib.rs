@@ -16,6 +16,7 @@ mod error;
 pub mod launch;
 mod limits;
 pub mod message;
+mod notification;
 pub mod output;
 mod seccomp;
 mod spec;
@@ -30,6 +31,7 @@ pub use container::{
 pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;
 pub use message::DecodeError;
+pub use notification::Notification;
 pub use spec::{LaunchSpec, SecretVariable, SpecError, TaskUser};
 pub use task::{
     PreparedTask, ProbeOutcome, Prober, RunningTask, StopError, StopHandle, TaskDescriptors,

@@ -11,9 +11,10 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, watch};
 
 use super::control::{Report, Request, TaskEnd};
-use super::driver::{self, Helper, HelperChannels};
+use super::driver::{self, Helper, HelperChannels, Outcomes};
 use super::error::{IntoErrno, LaunchError};
 use super::limits::{HANDSHAKE_MAX, REAP_MAX};
+use super::notification::Notification;
 use super::spec::{CheckedSpec, LaunchSpec};
 
 /// Detached mounts that become read-only directories in a task.
@@ -105,6 +106,7 @@ pub(super) fn unexpected(report: Report) -> LaunchError {
         | Report::Ended(_)
         | Report::Created { .. }
         | Report::Probed { .. }
+        | Report::Notified { .. }
         | Report::Unknown => LaunchError::Helper(Errno::PROTO),
     }
 }
@@ -121,7 +123,7 @@ pub struct TaskOutput {
 pub struct RunningTask {
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<TaskExit>>,
-    probed: watch::Receiver<Option<(u32, TaskEnd)>>,
+    probed: watch::Receiver<Outcomes>,
     init_pid: u32,
     output: Option<TaskOutput>,
     socket: Option<OwnedFd>,
@@ -186,7 +188,8 @@ impl RunningTask {
         self.init_pid
     }
 
-    /// Returns an independent handle for running health checks. It does not keep the task alive.
+    /// Returns an independent handle for health checks or notifications.
+    /// It does not keep the task alive.
     pub fn prober(&self) -> Prober {
         // Start at a random number, so that results meant for the previous daemon are ignored.
         let number = u32::from_le_bytes(coffer_os::entropy::random());
@@ -248,15 +251,15 @@ impl StopHandle {
     }
 }
 
-/// A handle for running a task's health check.
+/// A handle for running a task's health check, or for notifying its program.
 #[derive(Debug)]
 pub struct Prober {
     requests: mpsc::WeakSender<Request>,
-    probed: watch::Receiver<Option<(u32, TaskEnd)>>,
+    probed: watch::Receiver<Outcomes>,
     number: u32,
 }
 
-/// The result of a health check.
+/// The result of a health check or a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeOutcome {
     Exited(i32),
@@ -268,19 +271,40 @@ impl Prober {
     /// Runs the health check until it exits or times out. Only one runs at a time.
     pub async fn probe(&mut self, time: Duration) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
+        self.send_request(Request::Probe { number: self.number }).await?;
+        self.outcome(time, Request::EndProbe, |latest| latest.check).await
+    }
+
+    /// Notifies the program, and waits for the outcome. A health check may run at the same time.
+    pub async fn notify(
+        &mut self,
+        notification: Notification,
+        time: Duration,
+    ) -> Result<ProbeOutcome, StopError> {
+        self.number = self.number.wrapping_add(1);
+        self.send_request(Request::Notify { number: self.number, notification }).await?;
+        self.outcome(time, Request::EndNotify, |latest| latest.notification).await
+    }
+
+    /// Waits for the outcome of the latest request, and sends `kill` if it times out.
+    async fn outcome(
+        &mut self,
+        time: Duration,
+        kill: Request,
+        select: fn(&Outcomes) -> Option<(u32, TaskEnd)>,
+    ) -> Result<ProbeOutcome, StopError> {
         let number = self.number;
-        self.send_request(Request::Probe { number }).await?;
-        let is_it = |probed: &Option<(u32, TaskEnd)>| probed.is_some_and(|(of, _)| of == number);
+        let is_it = |latest: &Outcomes| select(latest).is_some_and(|(of, _)| of == number);
         if let Ok(ended) = tokio::time::timeout(time, self.probed.wait_for(is_it)).await {
-            let end = ended.map_err(|_| StopError::Ended)?.map(|(_, end)| end);
+            let end = select(&*ended.map_err(|_| StopError::Ended)?).map(|(_, end)| end);
             return Ok(match end.ok_or(StopError::Ended)? {
                 TaskEnd::Exited(code) => ProbeOutcome::Exited(code),
                 TaskEnd::Signalled(signal) => ProbeOutcome::Signalled(signal),
                 TaskEnd::OutOfMemory { .. } => ProbeOutcome::Signalled(libc::SIGKILL),
             });
         }
-        self.send_request(Request::EndProbe).await?;
-        // Wait for the check to exit before another can start.
+        self.send_request(kill).await?;
+        // Wait for the process to exit before another can start.
         let gone = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_it)).await;
         gone.map_or(Ok(()), |ended| ended.map(drop).map_err(|_| StopError::Ended))?;
         Ok(ProbeOutcome::Late)

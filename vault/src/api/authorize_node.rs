@@ -27,6 +27,7 @@ use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
 use super::errors;
+use super::node_connection::NodePeer;
 use super::quota::{self, CallLimits, Quotas};
 use crate::node::Daemon;
 
@@ -83,7 +84,11 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
+    fn call(&mut self, mut request: Request<Body>) -> ResponseFuture {
+        // Handlers in other crates look up the identity by its own type.
+        if let Some(peer) = request.extensions().get::<NodePeer>().cloned() {
+            request.extensions_mut().insert(peer.proven);
+        }
         let proven =
             request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
         let claim = proven.node();

@@ -28,7 +28,7 @@ use super::cluster::leader_proxy::{
 };
 use super::connection_revocation::OpenConnections;
 use super::connection_slots::ConnectionSlot;
-use super::node_connection::Connection;
+use super::node_connection::{Connection, NodePeer};
 use super::node_port_slots::{NodePortSlots, limit_class};
 use crate::node::Daemon;
 
@@ -110,7 +110,8 @@ impl Handshaker {
         wire.set_nodelay()?;
         let begun = slot.run_while_held(timeout_at(late, NewConnection::read(wire))).await???;
         let origin = self.arrivals.origin(peer, begun.route);
-        if begun.route != Route::Direct {
+        let is_direct = begun.route == Route::Direct;
+        if !is_direct {
             slot = self.arrivals.handshake_slot(origin);
         }
         // Allocate the large future only now, because many connections may never send anything.
@@ -119,7 +120,9 @@ impl Handshaker {
         let asked = slot.run_while_held(timeout_at(late, answering)).await???;
         drop((slot, task));
         match asked {
-            RoutedConnection::Here(stream) => self.admit(*stream, origin.address).map(Some),
+            RoutedConnection::Here(stream) => {
+                self.admit(*stream, origin.address, is_direct).map(Some)
+            }
             RoutedConnection::Leader(spliced) => {
                 Box::pin(self.forward(spliced, origin.address)).await;
                 Ok(None)
@@ -128,7 +131,12 @@ impl Handshaker {
     }
 
     /// Registers a connection and assigns it a slot, based on the peer's authenticated identity.
-    fn admit(&self, stream: TlsStream<RecordingWire>, from: IpAddr) -> io::Result<Connection> {
+    fn admit(
+        &self,
+        stream: TlsStream<RecordingWire>,
+        from: IpAddr,
+        is_direct: bool,
+    ) -> io::Result<Connection> {
         let proven = peer_identity(&stream)?;
         let manager = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok());
         let (rank, end, counted_for) = match (&proven, manager) {
@@ -146,7 +154,8 @@ impl Handshaker {
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
         let slot = self.arrivals.connection_slot(from, (rank, counted_for));
-        Ok(Connection::new(stream, proven, rank, end, slot))
+        let peer = NodePeer { proven, address: is_direct.then_some(from) };
+        Ok(Connection::new(stream, peer, rank, end, slot))
     }
 
     /// Forwards a connection to the leader until either side closes it.

@@ -2,6 +2,7 @@
 //! lifetime.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -21,13 +22,22 @@ use super::connection_slots::ConnectionSlot;
 /// An established connection to the node port.
 pub(super) struct Connection {
     stream: Corked<TlsStream<RecordingWire>>,
-    proven: ProvenIdentity,
+    peer: NodePeer,
     pub(super) rank: Rank,
     /// Fires when the node loses privileges.
     end: CloseSignal,
     slot: ConnectionSlot,
     /// The remaining allowance, if the peer is unauthenticated.
     allowance: Option<StrangerAllowance>,
+}
+
+/// The peer of a connection.
+#[derive(Clone)]
+pub(super) struct NodePeer {
+    pub(super) proven: ProvenIdentity,
+    /// The source address, unless the connection was forwarded. A forwarded address is not
+    /// authenticated, so it must not enter a certificate.
+    pub(super) address: Option<IpAddr>,
 }
 
 /// The byte and time limits for an unauthenticated peer.
@@ -39,7 +49,7 @@ struct StrangerAllowance {
 impl Connection {
     pub(super) fn new(
         stream: TlsStream<RecordingWire>,
-        proven: ProvenIdentity,
+        peer: NodePeer,
         rank: Rank,
         end: CloseSignal,
         slot: ConnectionSlot,
@@ -48,7 +58,7 @@ impl Connection {
             bytes_left: STRANGER_BYTES_MAX,
             over: Box::pin(sleep(STRANGER_CONNECTION_TTL)),
         });
-        Self { stream: Corked::new(stream), proven, rank, end, slot, allowance }
+        Self { stream: Corked::new(stream), peer, rank, end, slot, allowance }
     }
 
     /// Returns an error if the connection must close. Otherwise, registers the waker. Also called
@@ -65,10 +75,10 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = ProvenIdentity;
+    type ConnectInfo = NodePeer;
 
-    fn connect_info(&self) -> ProvenIdentity {
-        self.proven.clone()
+    fn connect_info(&self) -> NodePeer {
+        self.peer.clone()
     }
 }
 

@@ -60,6 +60,8 @@ enum CredentialError {
         "the tasks of service {service} have no secret {id}. To add it, run: coffer service update --secret-add {id} {service}"
     )]
     NoSecret { service: String, id: String },
+    #[error("the certificate was replaced while the unit was starting: start the unit again")]
+    Replaced,
 }
 
 /// A unit's request for a credential.
@@ -187,19 +189,19 @@ async fn respond(
     asked: Option<CredentialRequest>,
     volumes: &Volumes,
 ) {
+    let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
     let found = match &asked {
         // The UID is relative to the daemon's user namespace, so root in another namespace does not
         // qualify.
         _ if uid != 0 => Err(CredentialError::NotRoot(uid)),
         None => Err(CredentialError::NoUnit),
-        Some(asked) => volumes.credential(asked).await,
+        Some(asked) => volumes.credential(asked, pid).await,
     };
     let (unit, id) = asked.map(|asked| (asked.unit, asked.id)).unzip();
     match found {
         Ok((open, file)) => {
             // Record the open first. The client process exits once it has the response, after which
             // its executable cannot be looked up.
-            let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
             volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..open });
             volumes.save_ledger();
             volumes.changed.notify_one();
@@ -224,13 +226,14 @@ impl Volumes {
     async fn credential(
         &self,
         asked: &CredentialRequest,
+        pid: u32,
     ) -> Result<(OpenDetails, File), CredentialError> {
         let service = asked.service()?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
-        let mut inner = self.inner.lock();
+        let inner = &mut *self.inner.lock();
         // No task started in time, or it has just exited.
-        let Some(source) = inner.source(name) else {
+        let Some(sources @ [.., source]) = inner.read.get(name).map(Vec::as_slice) else {
             return Err(match inner.assigned {
                 Some(_) => CredentialError::NoTask(name.to_owned()),
                 None => CredentialError::Unknown,
@@ -238,7 +241,14 @@ impl Volumes {
         };
         let missing =
             || CredentialError::NoSecret { service: name.to_owned(), id: asked.id.clone() };
-        let (file, held) = source.credential(&asked.id).ok_or_else(missing)?;
+        let (mut file, mut held) = source.credential(&asked.id).ok_or_else(missing)?;
+        if source.is_certificate(file) {
+            let start = inner.ledger.starts.entry(asked.unit.clone()).or_default();
+            let version = start.pin(pid, file.name.as_str(), file.version);
+            let pinned =
+                sources.iter().find_map(|one| one.certificate_credential(&asked.id, version));
+            (file, held) = pinned.ok_or(CredentialError::Replaced)?;
+        }
         let open = OpenDetails {
             reader: format!("unit {}", asked.unit),
             ..source.open_of(file).ok_or_else(missing)?
@@ -322,19 +332,19 @@ mod tests {
         let asked =
             |id: &str| CredentialRequest { unit: "shop.service".to_owned(), id: id.to_owned() };
         let begun = Instant::now();
-        let found = volumes.credential(&asked("pw")).await;
+        let found = volumes.credential(&asked("pw"), 1).await;
         assert!(matches!(found, Err(CredentialError::Unknown)));
         assert_eq!(begun.elapsed().as_secs(), TASK_WAIT_TIMEOUT.as_secs());
         volumes.assign(BTreeSet::new());
-        let found = volumes.credential(&asked("pw")).await;
+        let found = volumes.credential(&asked("pw"), 1).await;
         assert!(matches!(found, Err(CredentialError::NoTask(_))));
         assert!(begun.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
             volumes.publish("shop", source(number, vec![file("pw", value)]));
-            let (_, file) = volumes.credential(&asked("pw")).await.ok().unwrap();
+            let (_, file) = volumes.credential(&asked("pw"), 1).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }
-        let found = volumes.credential(&asked("other")).await;
+        let found = volumes.credential(&asked("other"), 1).await;
         assert!(matches!(found, Err(CredentialError::NoSecret { .. })));
     }
 

@@ -18,6 +18,8 @@ pub(super) struct Ledger {
     /// The most recent load of each systemd credential, keyed by unit name and credential name.
     #[serde(with = "pairs")]
     pub loads: BTreeMap<(String, String), Record>,
+    /// The certificate files that each unit loaded during its latest start.
+    pub starts: BTreeMap<String, UnitStart>,
     /// The running containers, keyed by container ID and volume name.
     #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
@@ -48,6 +50,32 @@ pub(super) struct Record {
     /// The container's start time or the unit's invocation ID, which identifies one run. It is
     /// empty until known. For a failed restart, it holds the reason instead.
     pub note: String,
+}
+
+/// The certificate files loaded during one start of a unit. systemd loads all of them from one
+/// process, but opens a connection for each.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct UnitStart {
+    pid: u32,
+    /// The version of each loaded file, by its path in the volume.
+    versions: BTreeMap<String, u64>,
+}
+
+impl UnitStart {
+    /// Returns the version of a certificate's file to load. It is `newest`, unless this start has
+    /// already loaded another file of the same certificate.
+    pub(super) fn pin(&mut self, pid: u32, path: &str, newest: u64) -> u64 {
+        // A repeated file also indicates a new start, because the PID may be reused or unknown.
+        if pid != self.pid || self.versions.contains_key(path) {
+            *self = Self { pid, versions: BTreeMap::new() };
+        }
+        let directory = Path::new(path).parent();
+        let sibling =
+            self.versions.iter().find(|(other, _)| Path::new(other).parent() == directory);
+        let version = sibling.map_or(newest, |(_, version)| *version);
+        self.versions.insert(path.to_owned(), version);
+        version
+    }
 }
 
 impl VolumeVersions {
@@ -146,6 +174,20 @@ mod tests {
     }
 
     #[test]
+    fn one_start_loads_one_version_of_each_certificate() {
+        let mut start = UnitStart::default();
+        for (pid, path, newest, expected) in [
+            (7, "a/cert.pem", 1, 1),
+            (7, "b/cert.pem", 2, 2),
+            (7, "a/key.pem", 3, 1),
+            (7, "a/cert.pem", 3, 3),
+            (8, "a/key.pem", 4, 4),
+        ] {
+            assert_eq!(start.pin(pid, path, newest), expected, "{pid} {path} {newest}");
+        }
+    }
+
+    #[test]
     fn a_ledger_survives_a_round_trip() {
         let record = Record { name: "a".into(), held: version(3), note: "b".into() };
         let keyed = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
@@ -156,6 +198,7 @@ mod tests {
             )]
             .into(),
             loads: keyed.clone(),
+            starts: [("h".into(), UnitStart::default())].into(),
             containers: keyed,
             failures: [("f".into(), record)].into(),
             failed_mounts: ["g".into()].into(),

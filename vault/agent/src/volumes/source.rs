@@ -22,6 +22,8 @@ pub struct Source {
     pub task: TaskId,
     pub service: ServiceId,
     pub files: Vec<File>,
+    /// The previous files of each certificate, for a unit that was starting during a renewal.
+    pub former_certificates: Vec<File>,
 }
 
 /// The in-memory files that containers mount.
@@ -50,10 +52,37 @@ impl Source {
     }
 
     /// Returns a file and the versions it was built from. A template may include any of the task's
-    /// versions.
-    pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<HeldVersion>)> {
-        let file = self.files.iter().find(|file| file.name.as_str() == name)?;
-        Some((file, if file.inputs_hash == 0 { vec![version_of(file)?] } else { self.held() }))
+    /// secrets and configs.
+    pub(super) fn credential(&self, id: &str) -> Option<(&File, Vec<HeldVersion>)> {
+        let file = self.files.iter().find(|file| self.has_id(file, id))?;
+        if file.inputs_hash == 0 || self.is_certificate(file) {
+            return Some((file, vec![version_of(file)?]));
+        }
+        let mut held = self.held();
+        held.retain(|held| held.object != self.service.object());
+        Some((file, held))
+    }
+
+    /// Returns a file from a given version of a certificate, if the task still has that version.
+    pub(super) fn certificate_credential(
+        &self,
+        id: &str,
+        version: u64,
+    ) -> Option<(&File, Vec<HeldVersion>)> {
+        let mut files = self.files.iter().chain(&self.former_certificates);
+        let file = files.find(|file| file.version == version && self.has_id(file, id))?;
+        Some((file, vec![version_of(file)?]))
+    }
+
+    pub(super) fn is_certificate(&self, file: &File) -> bool {
+        file.object == self.service.as_str()
+    }
+
+    /// Returns whether a file has this credential ID. An ID cannot contain a slash, so
+    /// `web/key.pem` is loaded as `web.key.pem`.
+    fn has_id(&self, file: &File, id: &str) -> bool {
+        let name = file.name.as_str();
+        name == id || self.is_certificate(file) && name.replace('/', ".") == id
     }
 
     /// Returns the audit record for opening one of the files.

@@ -128,6 +128,7 @@ impl Survey {
         });
         let loaded: BTreeSet<&String> = inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
         inner.loads_counted.retain(|unit, _| loaded.contains(unit));
+        inner.ledger.starts.retain(|unit, _| loaded.contains(unit));
         Ok(())
     }
 

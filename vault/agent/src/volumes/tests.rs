@@ -11,7 +11,12 @@ pub(super) fn volumes_in(folder: &Path) -> Volumes {
 
 pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
     let service = coffer_core::id::ServiceId::from_entropy([9; 17]);
-    Source { task: TaskId::from_entropy([task; 17]), service, files }
+    Source {
+        task: TaskId::from_entropy([task; 17]),
+        service,
+        files,
+        former_certificates: Vec::new(),
+    }
 }
 
 #[test]

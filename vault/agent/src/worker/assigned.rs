@@ -41,14 +41,17 @@ impl WorkerAssignments {
     /// Waits for a session, then reports the status of tasks.
     pub async fn report(&self, reports: &[TaskReport]) -> Result<(), String> {
         let sending = async {
-            let mut reporters = self.reporter.subscribe();
-            // This cannot fail, because `self` owns the sender.
-            let reporter =
-                reporters.wait_for(Option::is_some).await.ok().and_then(|one| one.clone());
-            let mut reporter = reporter.ok_or("the worker has stopped")?;
+            let mut reporter = self.wait_for_reporter().await;
             reporter.report(reports).await.map_err(|status| status.message().to_owned())
         };
         timeout(WORKER_CALL_MAX, sending).await.map_err(|_| "timed out".to_owned())?
+    }
+
+    /// Waits for a session, and returns its reporter.
+    pub(crate) async fn wait_for_reporter(&self) -> Reporter {
+        let mut reporters = self.reporter.subscribe();
+        let reporter = reporters.wait_for(Option::is_some).await.ok().and_then(|one| one.clone());
+        reporter.expect("the channel stays open, because `self` owns the sender")
     }
 
     /// Returns the current session's reporter, if there is a session.

@@ -242,6 +242,8 @@ calls! {
     DispatcherHeartbeat = 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", CallRule::Nodes;
     DispatcherTaskStatus = 232, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", CallRule::Nodes;
     DispatcherAssignments = 233, "/docker.swarmkit.v1.Dispatcher/Assignments", CallRule::Nodes;
+    DispatcherTaskCertificate = 470, "/docker.swarmkit.v1.Dispatcher/TaskCertificate", CallRule::Nodes;
+    DispatcherReportCertificates = 471, "/docker.swarmkit.v1.Dispatcher/ReportCertificates", CallRule::Nodes;
     LogsListen = 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", CallRule::Nodes;
     LogsPublish = 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", CallRule::Nodes;
     RequestsCreate = 340, "/coffer.v1.Requests/Create", CallRule::Authenticated;

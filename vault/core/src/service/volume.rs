@@ -42,7 +42,8 @@ pub struct VolumeReport {
 pub struct VolumeUse {
     /// The name of the volume's service.
     pub volume: String,
-    /// The versions that a consumer would get if it started now.
+    /// The versions that a consumer would get if it started now. Here and in `consumers`, a
+    /// certificate appears under the service's ID, with a hash of its files as the version.
     pub shown: Vec<HeldVersion>,
     pub consumers: Vec<Consumer>,
     pub restart: Restart,

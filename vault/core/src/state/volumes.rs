@@ -81,7 +81,8 @@ impl State {
         volumes.extend(before.volumes.iter().map(|one| one.volume.clone()));
         let grants = tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
         let objects = grants.map(|grant| grant.object).chain(before.held().map(|held| held.object));
-        let objects: BTreeSet<_> = objects.collect();
+        let certificates = tasks().map(|task| task.service.object());
+        let objects: BTreeSet<_> = objects.chain(certificates).collect();
         let mut report = report.bounded();
         report.volumes.retain(|one| volumes.remove(&one.volume));
         for one in &mut report.volumes {
@@ -124,7 +125,8 @@ impl State {
             let object = self.any_value(held.object);
             object.is_some_and(|object| service.expects(object, held.version))
         };
-        one.shown.iter().all(is_expected)
+        // Certificates are exempt, because each node may have its own.
+        one.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
     }
 
     pub(super) fn service_named(&self, name: &str) -> Option<&Service> {

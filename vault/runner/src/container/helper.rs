@@ -23,6 +23,7 @@ use crate::async_channel::AsyncChannel;
 use crate::channel::Message;
 use crate::control::{Report, Request, TaskEnd};
 use crate::limits::{CHECK_BYTES_MAX, ENGINE_AWAY_MAX, OUTPUT_END_MAX};
+use crate::notification::{Notification, has_handler, shell};
 use crate::task::TaskMounts;
 
 const KILL: i32 = 9;
@@ -114,7 +115,7 @@ async fn run_container(
         _ = daemon.receive() => return Ok(None),
     };
     daemon.send(&Report::Ready { init_pid }.encode()).await.ok();
-    watch(daemon, engine, &plan, container).await
+    watch(daemon, engine, &plan, container, init_pid).await
 }
 
 /// A container that has been created but not started.
@@ -187,10 +188,11 @@ async fn watch(
     engine: &Engine,
     plan: &Plan,
     container: String,
+    init_pid: u32,
 ) -> Result<Option<TaskEnd>, HelperError> {
     let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
     let mut ending = pin!(wait_for_exit(engine, &container));
-    let (mut deadline, mut probe) = (None::<Instant>, None::<String>);
+    let (mut deadline, mut probe, mut notifying) = (None::<Instant>, None, None);
     let code = loop {
         let kill_at = deadline.unwrap_or_else(Instant::now);
         tokio::select! {
@@ -213,13 +215,16 @@ async fn watch(
                         deadline = deadline.into_iter().chain(asked).min();
                     }
                     Request::Probe { number } => {
-                        probe = start_health_check(daemon, engine, plan, &container, number).await.ok();
+                        let outcome = move |end| Report::Probed { number, end };
+                        probe = start_exec(daemon, engine, &container, &plan.test, outcome).await.ok();
                     }
-                    Request::EndProbe => {
-                        if let Some(test) = probe.take() {
-                            kill_health_check(engine, &container, &test).await.ok();
-                        }
+                    Request::EndProbe => drop(kill_exec(engine, &container, probe.take()).await),
+                    Request::Notify { number, notification } => {
+                        // A command that a previous daemon started may still be running.
+                        kill_exec(engine, &container, notifying.take()).await.ok();
+                        notifying = notify(daemon, engine, (&container, init_pid), number, notification).await;
                     }
+                    Request::EndNotify => drop(kill_exec(engine, &container, notifying.take()).await),
                     Request::Unknown => {}
                     Request::Begin | Request::Mapped | Request::Go => {
                         return Err(HelperError::Message);
@@ -269,43 +274,67 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
     }
 }
 
-/// Starts the health check inside the container, and reports the result when it exits.
-async fn start_health_check(
+/// Notifies the container's program, and reports the outcome. Returns the exec ID of a command.
+async fn notify(
     daemon: &Arc<AsyncChannel>,
     engine: &Engine,
-    plan: &Plan,
-    container: &str,
+    (container, init_pid): (&str, u32),
     number: u32,
+    notification: Notification,
+) -> Option<String> {
+    let outcome = move |end| Report::Notified { number, end };
+    let code = match notification {
+        Notification::Command(line) => {
+            return start_exec(daemon, engine, container, &shell(line), outcome).await.ok();
+        }
+        Notification::HandledSignal(signal) if !has_handler(init_pid, signal) => {
+            Notification::NO_HANDLER
+        }
+        Notification::Signal(signal) | Notification::HandledSignal(signal) => {
+            engine.signal(container, signal).await.map_or(Notification::NOT_SENT, |()| 0)
+        }
+    };
+    daemon.send(&outcome(TaskEnd::Exited(code)).encode()).await.ok();
+    None
+}
+
+/// Starts a command inside the container, and reports the result when it exits.
+async fn start_exec(
+    daemon: &Arc<AsyncChannel>,
+    engine: &Engine,
+    container: &str,
+    command: &[String],
+    outcome: impl Fn(TaskEnd) -> Report + Send + 'static,
 ) -> Result<String, LocalError> {
-    let body = json!({"Cmd": plan.test, "AttachStdout": true, "AttachStderr": true});
+    let body = json!({"Cmd": command, "AttachStdout": true, "AttachStderr": true});
     let made =
         engine.local.call(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
-    let test = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
-        Ok(Some(test)) => test,
+    let exec = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
+        Ok(Some(exec)) => exec,
         failed => {
-            // The container or the engine is stopping. A check that cannot start counts as failed.
+            // The container or the engine is stopping. A command that cannot start counts as failed.
             let end = TaskEnd::Exited(125);
-            daemon.send(&Report::Probed { number, end }.encode()).await.ok();
+            daemon.send(&outcome(end).encode()).await.ok();
             return Err(failed.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
-    let (daemon, engine, running) = (Arc::clone(daemon), engine.clone(), test.clone());
+    let (daemon, engine, running) = (Arc::clone(daemon), engine.clone(), exec.clone());
     tokio::spawn(async move {
-        let code = wait_for_health_check(&engine, &running).await.unwrap_or(125);
-        let report = Report::Probed { number, end: TaskEnd::Exited(code) };
+        let code = wait_for_exec(&engine, &running).await.unwrap_or(125);
+        let report = outcome(TaskEnd::Exited(code));
         daemon.send(&report.encode()).await.ok();
     });
-    Ok(test)
+    Ok(exec)
 }
 
-async fn wait_for_health_check(engine: &Engine, test: &str) -> Result<i32, LocalError> {
+async fn wait_for_exec(engine: &Engine, exec: &str) -> Result<i32, LocalError> {
     let body = json!({"Detach": false, "Tty": false}).to_string();
-    let path = format!("/exec/{test}/start");
+    let path = format!("/exec/{exec}/start");
     let mut output = engine.local.open(Method::POST, &path, (JSON, body)).await?;
-    // Discard the output. The stream ends when the check exits.
+    // Discard the output. The stream ends when the command exits.
     while next(&mut output).await?.is_some() {}
     loop {
-        let known = engine.local.call(Method::GET, &format!("/exec/{test}/json"), None).await?;
+        let known = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
         if known["Running"].as_bool() != Some(true) {
             let code = known["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
             return code.ok_or(LocalError::Missing("an exit code"));
@@ -314,11 +343,18 @@ async fn wait_for_health_check(engine: &Engine, test: &str) -> Result<i32, Local
     }
 }
 
-/// Kills a health check that has timed out. The engine cannot do this, so the process is killed
+/// Kills a command that has timed out. The engine cannot do this, so the process is killed
 /// directly, provided that it still belongs to the container.
-async fn kill_health_check(engine: &Engine, container: &str, test: &str) -> Result<(), LocalError> {
-    let known = engine.local.call(Method::GET, &format!("/exec/{test}/json"), None).await?;
+async fn kill_exec(
+    engine: &Engine,
+    container: &str,
+    exec: Option<String>,
+) -> Result<(), LocalError> {
+    let Some(exec) = exec else { return Ok(()) };
+    let known = engine.local.call(Method::GET, &format!("/exec/{exec}/json"), None).await?;
     let pid = known["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
+    // The engine also reports the PID of a finished command, which may have been reused.
+    let pid = pid.filter(|_| known["Running"] == true);
     let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { return Ok(()) };
     let Ok(process) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else {
         return Ok(());

@@ -19,6 +19,7 @@ use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
 use crate::error::{AtStep, Failure, LaunchStep};
 use crate::limits::NAMESPACED_IDS;
+use crate::notification::{Notification, has_handler, shell};
 use crate::seccomp;
 use crate::spec::{CheckedSpec, TaskUser};
 
@@ -159,21 +160,32 @@ fn command(spec: &CheckedSpec, program: &str) -> Command {
 }
 
 /// The init process's main loop, which reaps processes until the command exits and runs the health
-/// check on request.
+/// check and notifications on request.
 struct Reaper<'a> {
     spec: &'a CheckedSpec,
     command: Pid,
     /// Becomes readable when a child exits.
     ends: OwnedFd,
-    test: Option<(u32, Pid)>,
-    /// A health check requested while one started by a previous daemon was still running.
-    next_test: Option<u32>,
+    check: SideCommand<'a>,
+    notification: SideCommand<'a>,
+}
+
+/// A command that runs beside the task's program on request, one instance at a time.
+struct SideCommand<'a> {
+    spec: &'a CheckedSpec,
+    outcome: fn(u32, TaskEnd) -> Report,
+    running: Option<(u32, Pid)>,
+    /// A command requested while one started by a previous daemon was still running.
+    queued: Option<(u32, Vec<String>)>,
 }
 
 impl<'a> Reaper<'a> {
     fn begin(spec: &'a CheckedSpec, command: Pid) -> std::io::Result<Self> {
         sys::block_sigchld(true)?;
-        Ok(Self { spec, command, ends: sys::sigchld_fd()?, test: None, next_test: None })
+        let idle = |outcome| SideCommand { spec, outcome, running: None, queued: None };
+        let check = idle(|number, end| Report::Probed { number, end });
+        let notification = idle(|number, end| Report::Notified { number, end });
+        Ok(Self { spec, command, ends: sys::sigchld_fd()?, check, notification })
     }
 
     fn serve(&mut self) -> ExitCode {
@@ -214,10 +226,8 @@ impl<'a> Reaper<'a> {
             if pid == self.command {
                 return Some(exit_status_of(status));
             }
-            if let Some((number, _)) = self.test.take_if(|(_, test)| *test == pid) {
-                report(&Report::Probed { number, end: exit_status_of(status) }, &[]).ok();
-                self.next_test.take().into_iter().for_each(|next| self.start_health_check(next));
-            }
+            self.check.reaped(pid, status);
+            self.notification.reaped(pid, status);
         }
         None
     }
@@ -226,36 +236,70 @@ impl<'a> Reaper<'a> {
     fn handle_request(&mut self) -> bool {
         let Ok(Some(message)) = next(upstream(), Wait::No) else { return false };
         match request(&message) {
-            Ok(Request::Probe { number }) => self.start_health_check(number),
-            Ok(Request::EndProbe) => self.kill_health_check(),
+            Ok(Request::Probe { number }) => {
+                if let Some((program, arguments)) = self.spec.test() {
+                    self.check.start(number, [&[program.to_owned()], arguments].concat());
+                }
+            }
+            Ok(Request::EndProbe) => self.check.kill(),
+            Ok(Request::Notify { number, notification }) => self.notify(number, notification),
+            Ok(Request::EndNotify) => self.notification.kill(),
             Ok(_) | Err(_) => {}
         }
         true
     }
 
-    fn kill_health_check(&self) {
-        if let Some((_, test)) = self.test {
-            rustix::process::kill_process_group(test, Signal::KILL).ok();
+    fn notify(&mut self, number: u32, notification: Notification) {
+        let pid = self.command.as_raw_nonzero();
+        let code = match notification {
+            Notification::Command(line) => return self.notification.start(number, shell(line)),
+            Notification::HandledSignal(signal) if !has_handler(pid, signal) => {
+                Notification::NO_HANDLER
+            }
+            Notification::Signal(signal) | Notification::HandledSignal(signal) => {
+                let process = rustix::process::pidfd_open(self.command, PidfdFlags::empty());
+                let is_sent = process
+                    .is_ok_and(|process| sys::signal_process(process.as_fd(), signal).is_ok());
+                if is_sent { 0 } else { Notification::NOT_SENT }
+            }
+        };
+        report(&Report::Notified { number, end: TaskEnd::Exited(code) }, &[]).ok();
+    }
+}
+
+impl SideCommand<'_> {
+    /// Starts the command. If one is already running, kills it and queues the new one.
+    fn start(&mut self, number: u32, words: Vec<String>) {
+        if self.running.is_some() {
+            self.queued = Some((number, words));
+            return self.kill();
+        }
+        let Some((program, arguments)) = words.split_first() else { return };
+        // Unblock SIGCHLD while spawning, because the child inherits the signal mask.
+        sys::block_sigchld(false).ok();
+        let mut child = command(self.spec, program);
+        let child = child.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
+        let spawned = child.process_group(0).spawn();
+        sys::block_sigchld(true).ok();
+        match spawned {
+            Ok(child) => self.running = Some((number, Pid::from_child(&child))),
+            // Report exit code 127, as a shell does for a command that it cannot find.
+            Err(_) => drop(report(&(self.outcome)(number, TaskEnd::Exited(127)), &[])),
         }
     }
 
-    /// Starts a health check. If one is already running, kills it and queues the new one.
-    fn start_health_check(&mut self, number: u32) {
-        if self.test.is_some() {
-            self.next_test = Some(number);
-            return self.kill_health_check();
+    fn kill(&self) {
+        if let Some((_, pid)) = self.running {
+            rustix::process::kill_process_group(pid, Signal::KILL).ok();
         }
-        let Some((program, arguments)) = self.spec.test() else { return };
-        // Unblock SIGCHLD while spawning, because the child inherits the signal mask.
-        sys::block_sigchld(false).ok();
-        let mut test = command(self.spec, program);
-        let test = test.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
-        let spawned = test.process_group(0).spawn();
-        sys::block_sigchld(true).ok();
-        match spawned {
-            Ok(child) => self.test = Some((number, Pid::from_child(&child))),
-            // Report exit code 127, as a shell does for a command that it cannot find.
-            Err(_) => drop(report(&Report::Probed { number, end: TaskEnd::Exited(127) }, &[])),
+    }
+
+    /// Reports the outcome if the reaped process was this command.
+    fn reaped(&mut self, pid: Pid, status: WaitStatus) {
+        let Some((number, _)) = self.running.take_if(|(_, own)| *own == pid) else { return };
+        report(&(self.outcome)(number, exit_status_of(status)), &[]).ok();
+        if let Some((number, words)) = self.queued.take() {
+            self.start(number, words);
         }
     }
 }

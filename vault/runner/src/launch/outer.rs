@@ -186,6 +186,7 @@ impl Helper {
             // Forward the other reports to the daemon unchanged. `Created` and `Refused` only come
             // from container helpers.
             other @ (Report::Probed { .. }
+            | Report::Notified { .. }
             | Report::Created { .. }
             | Report::Refused(_)
             | Report::Unknown) => report(&other, &[]),
@@ -196,7 +197,11 @@ impl Helper {
     fn handle_daemon_message(&mut self) -> Result<bool, Failure> {
         let Some(message) = next(upstream(), Wait::No)? else { return Ok(false) };
         match request(&message)? {
-            Request::Go | Request::Probe { .. } | Request::EndProbe => self.pass_down(&message)?,
+            Request::Go
+            | Request::Probe { .. }
+            | Request::EndProbe
+            | Request::Notify { .. }
+            | Request::EndNotify => self.pass_down(&message)?,
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
                 self.signal(signal);

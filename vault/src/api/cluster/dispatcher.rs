@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use coffer_agent::certificates::wire;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
@@ -24,6 +25,7 @@ use tonic::{Request, Response, Status};
 use super::assignments;
 use super::callers::caller;
 use crate::api::errors;
+use crate::api::node_connection::NodePeer;
 use crate::node::Daemon;
 
 /// The load-balancing weight given to every manager. Swarm uses the same value.
@@ -203,6 +205,31 @@ impl Dispatcher for Daemon {
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
+    }
+
+    async fn task_certificate(
+        &self,
+        request: Request<swarmkit::TaskCertificateRequest>,
+    ) -> Result<Response<swarmkit::TaskCertificateResponse>, Status> {
+        let id = caller(&request)?;
+        let address = request.extensions().get::<NodePeer>().and_then(|peer| peer.address);
+        let request = wire::parse_request(request.into_inner(), address)?;
+        let certificate = self.manager()?.task_certificate(id, request).await?;
+        Ok(Response::new(wire::response_to(certificate)))
+    }
+
+    async fn report_certificates(
+        &self,
+        request: Request<swarmkit::ReportCertificatesRequest>,
+    ) -> Result<Response<swarmkit::ReportCertificatesResponse>, Status> {
+        let id = caller(&request)?;
+        let request = request.into_inner();
+        let session = session_id(&request.session_id)?;
+        let reports = wire::parse_reports(request.reports)?;
+        let manager = self.manager()?;
+        manager.sessions().may_write(id, session).await.map_err(|error| of_session(&error))?;
+        manager.report_certificates(id, reports).await?;
+        Ok(Response::new(swarmkit::ReportCertificatesResponse {}))
     }
 
     /// Streams the node's complete assignments, followed by changes, until the session ends.

@@ -124,8 +124,8 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
     };
     let mut versions = 0;
     let uses = state.volume_uses(name);
-    for (node, consumer) in
-        uses.flat_map(|(node, one)| one.consumers.iter().map(move |its| (node, its)))
+    for (node, shown, consumer) in
+        uses.flat_map(|(node, one)| one.consumers.iter().map(move |its| (node, &one.shown, its)))
     {
         versions += consumer.held.len();
         if status.consumers.len() >= CONSUMERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
@@ -134,11 +134,19 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
                 .push(format!("only {} consumers are listed", status.consumers.len()));
             break;
         }
+        let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
+            consumer.held.iter().partition(|held| held.object == service.id.object());
+        let certificates = match certificates.iter().all(|held| shown.contains(held)) {
+            _ if certificates.is_empty() => "",
+            true => "current",
+            false => "outdated",
+        };
         status.consumers.push(v1::VolumeConsumer {
             node_hostname: state.node_name(node),
             kind: consumer.kind.to_string(),
             name: consumer.name.clone(),
-            held: held_versions(state, rights, &consumer.held),
+            held: held_versions(state, rights, &held),
+            certificates: certificates.to_owned(),
             on_rotation: consumer.on_rotation.to_string(),
         });
     }

@@ -1,0 +1,164 @@
+//! Certificates for tasks: their files, and how they are fetched, renewed and reported.
+
+mod client;
+mod notifier;
+mod renewer;
+mod schedule;
+pub mod wire;
+
+use std::sync::Arc;
+
+use coffer_core::id::ServiceId;
+use coffer_core::service::CertificateGrant;
+use coffer_core::time::Timestamp;
+use coffer_fusefs::{File, FileName};
+use coffer_memory::{GuardError, Guarded};
+use coffer_os::entropy;
+use coffer_pki::workload::{Serial, Summary, key_matches};
+use ring::digest::{SHA256, digest};
+
+use crate::task_start::RunError;
+pub(crate) use client::CertificateClient;
+use client::Fetched;
+pub(crate) use renewer::{Renewals, Renewer, Update};
+
+/// The mode of `cert.pem` and `ca.pem`.
+const PUBLIC_MODE: u32 = 0o444;
+
+/// An error from building a certificate's files.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SetError {
+    #[error("the managers sent a certificate that is incomplete or does not match its key")]
+    Invalid,
+    #[error("cannot allocate memory for a certificate")]
+    Memory(#[from] GuardError),
+}
+
+/// The contents of one certificate's directory. The key always matches the certificate.
+pub(crate) struct CertificateSet {
+    serial: Serial,
+    expires_at_secs: u64,
+    /// A hash of the contents, so that a replacement task with the same certificate does not make
+    /// a volume's consumers outdated.
+    pub version: u32,
+    pub created_at: Timestamp,
+    pub key: Arc<Guarded>,
+    chain: Arc<Guarded>,
+    roots: Arc<Guarded>,
+    both: Arc<Guarded>,
+}
+
+/// One of a task's certificates, and whether the task's program has loaded it.
+#[derive(Clone)]
+pub(crate) struct HeldCertificate {
+    pub current: Arc<CertificateSet>,
+    /// The previous set, which a process or a starting systemd unit may still be reading.
+    pub former: Option<Arc<CertificateSet>>,
+    /// The log index at which the managers confirmed the current set.
+    pub revision: u64,
+    /// The last revision at which `is_loaded` was true.
+    pub loaded_revision: u64,
+    /// Whether the program started with the current set, or has been notified of it.
+    pub is_loaded: bool,
+}
+
+impl CertificateSet {
+    /// Checks that the PEM texts belong together, and copies them into guarded memory.
+    pub(crate) fn parse(
+        key: &[u8],
+        chain: &str,
+        roots: &str,
+        created_at: Timestamp,
+    ) -> Result<Self, SetError> {
+        let is_pair =
+            str::from_utf8(key).is_ok_and(|key| key_matches(key, chain, &entropy::source()));
+        let leaf = Summary::of_pem(chain).filter(|_| is_pair && !roots.is_empty());
+        let leaf = leaf.ok_or(SetError::Invalid)?;
+        let hash = digest(&SHA256, [chain, roots].concat().as_bytes());
+        Ok(Self {
+            serial: leaf.serial.ok_or(SetError::Invalid)?,
+            expires_at_secs: leaf.not_after_secs,
+            version: hash.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes),
+            created_at,
+            key: guarded(key, "")?,
+            chain: guarded(&[], chain)?,
+            roots: guarded(&[], roots)?,
+            both: guarded(key, chain)?,
+        })
+    }
+
+    pub(crate) fn chain(&self) -> &str {
+        str::from_utf8(self.chain.expose()).expect("the chain was copied from a string")
+    }
+
+    pub(crate) fn roots(&self) -> &str {
+        str::from_utf8(self.roots.expose()).expect("the roots were copied from a string")
+    }
+
+    /// Builds the four files. A certificate has no object ID, so the files use their service's.
+    pub(crate) fn files(
+        &self,
+        grant: &CertificateGrant,
+        service: ServiceId,
+        (owner, group): (u32, u32),
+    ) -> Result<Vec<File>, RunError> {
+        let file = |(name, mode, content)| {
+            Ok(File {
+                name: FileName::parse(&format!("{}/{name}", grant.target))
+                    .map_err(|source| RunError::Target(grant.target.clone(), source))?,
+                uid: grant.uid.unwrap_or(owner),
+                gid: grant.gid.unwrap_or(group),
+                mode,
+                object: service.to_string(),
+                version: self.version.into(),
+                inputs_hash: self.created_at.nanos(),
+                modified_ns: i64::try_from(self.created_at.nanos()).unwrap_or(i64::MAX),
+                content: Arc::clone(content),
+            })
+        };
+        let parts = [
+            ("cert.pem", PUBLIC_MODE, &self.chain),
+            ("key.pem", grant.key_mode, &self.key),
+            ("ca.pem", PUBLIC_MODE, &self.roots),
+            ("both.pem", grant.key_mode, &self.both),
+        ];
+        parts.into_iter().map(file).collect()
+    }
+}
+
+impl HeldCertificate {
+    /// Returns the previous set, or the current one if it never changed.
+    pub(crate) fn previous(&self) -> &CertificateSet {
+        self.former.as_ref().unwrap_or(&self.current)
+    }
+
+    /// Applies a response from the managers. Returns whether the files change.
+    fn update(&mut self, fetched: &Fetched, assigned_revision: Option<u64>) -> bool {
+        let is_new = !Arc::ptr_eq(&fetched.set, &self.current);
+        // A routine check keeps the revision, because reporting a new one costs a log entry.
+        if is_new || assigned_revision > Some(self.revision) {
+            self.revision = fetched.revision;
+        }
+        if is_new {
+            self.former = Some(std::mem::replace(&mut self.current, Arc::clone(&fetched.set)));
+            self.is_loaded = false;
+        } else if self.is_loaded {
+            self.mark_loaded();
+        }
+        is_new
+    }
+
+    fn mark_loaded(&mut self) {
+        (self.is_loaded, self.loaded_revision) = (true, self.revision);
+    }
+}
+
+/// Concatenates a key and certificates in guarded memory.
+fn guarded(key: &[u8], certificates: &str) -> Result<Arc<Guarded>, GuardError> {
+    let fill = |room: &mut [u8]| {
+        let (first, second) = room.split_at_mut(key.len());
+        first.copy_from_slice(key);
+        second.copy_from_slice(certificates.as_bytes());
+    };
+    Guarded::filled(key.len() + certificates.len(), fill).map(Arc::new)
+}

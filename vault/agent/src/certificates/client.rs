@@ -1,0 +1,207 @@
+//! Sends this node's certificate requests and reports to the managers, whatever its role.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::TaskId;
+use coffer_core::limits::NODE_MESSAGE_BYTES_MAX;
+use coffer_core::service::{CertificateAddress, CertificateGrant, Per};
+use coffer_core::workload::{TaskCertificateReport, TaskCertificateRequest};
+use coffer_manager::TaskCertificate;
+use coffer_memory::Guarded;
+use coffer_os::error_chain::chain;
+use coffer_os::per_key::PerKey;
+use coffer_os::{clock, entropy};
+use coffer_pki::workload::NewKey;
+use coffer_proto::swarmkit::ReportCertificatesRequest;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::{CertificateSet, SetError, wire};
+use crate::assignments::Reporter;
+use crate::reports::{RoleHandle, RoleReceiver};
+
+/// The number of concurrent requests per node, and per team. The second limit keeps a team with
+/// thousands of tasks from delaying the others.
+const REQUESTS_MAX: usize = 16;
+const TEAM_REQUESTS_MAX: usize = 8;
+/// The timeout for one call, which includes a worker's wait for a session.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a batch of reports, during which the next batch accumulates.
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The client that all of this node's tasks share.
+pub(crate) struct CertificateClient {
+    roles: RoleReceiver,
+    requests: Semaphore,
+    team_requests: PerKey<String, Semaphore>,
+    /// Allows one connection at a time beside the session, because managers limit them per node.
+    direct_connections: Semaphore,
+    /// The latest report for each certificate, until the managers accept it.
+    unsent: Mutex<BTreeMap<(TaskId, u8), TaskCertificateReport>>,
+    reported: Notify,
+}
+
+/// A verified response.
+pub(super) struct Fetched {
+    /// The new set, or the held one if no file changes.
+    pub set: Arc<CertificateSet>,
+    pub revision: u64,
+    pub renew_in: Duration,
+}
+
+impl CertificateClient {
+    pub(crate) fn new(roles: RoleReceiver) -> Self {
+        Self {
+            roles,
+            requests: Semaphore::new(REQUESTS_MAX),
+            team_requests: PerKey::default(),
+            direct_connections: Semaphore::new(1),
+            unsent: Mutex::default(),
+            reported: Notify::new(),
+        }
+    }
+
+    /// Asks the managers which certificate and roots a task should have.
+    pub(super) async fn fetch(
+        &self,
+        team: &str,
+        (task, position): (TaskId, u8),
+        grant: &CertificateGrant,
+        held: Option<&Arc<CertificateSet>>,
+    ) -> Result<Fetched, Status> {
+        let team = self.team_requests.of(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
+        let _permits = (team.acquire().await, self.requests.acquire().await);
+        let (own_key, csr) = match grant.per {
+            Per::Service => (None, Vec::new()),
+            Per::Task => {
+                let new = NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
+                let key = super::guarded(new.key.expose_pem().as_bytes(), "").map_err(fault)?;
+                (Some(key), new.csr.into_bytes())
+            }
+        };
+        let request = TaskCertificateRequest {
+            task,
+            position,
+            csr,
+            held: held.map(|set| set.serial),
+            address: None,
+        };
+        let is_direct = grant.addresses.contains(&CertificateAddress::Node);
+        let _connection =
+            if is_direct { Some(self.direct_connections.acquire().await) } else { None };
+        let response = self.call(|role| send_request(role, request, is_direct)).await?;
+        Ok(Fetched {
+            set: set_of(&response, own_key.as_deref(), held).map_err(fault)?,
+            revision: response.revision,
+            renew_in: Duration::from_secs(response.renew_in_secs),
+        })
+    }
+
+    /// Queues a report, replacing any earlier one for the same certificate.
+    pub(super) fn report(&self, report: TaskCertificateReport) {
+        self.unsent.lock().insert((report.task, report.position), report);
+        self.reported.notify_one();
+    }
+
+    /// Discards the queued reports of a task that is stopping.
+    pub(super) fn forget(&self, task: TaskId) {
+        self.unsent.lock().extract_if((task, 0)..=(task, u8::MAX), |_, _| true).for_each(drop);
+    }
+
+    /// Sends the queued reports in batches. Never returns.
+    pub(crate) async fn forward_reports(&self) {
+        loop {
+            self.reported.notified().await;
+            let reports: Vec<_> = self.unsent.lock().values().cloned().collect();
+            for batch in reports.chunks(wire::REPORTS_MAX) {
+                if let Err(status) = self.call(|role| send_reports(role, batch.to_vec())).await {
+                    tracing::debug!(error = status.message(), "cannot report certificates");
+                    self.reported.notify_one();
+                    break;
+                }
+                self.unsent.lock().retain(|_, report| !batch.contains(report));
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    /// Makes one call. A role change cancels it, because a demoted manager must be able to close.
+    async fn call<T, F>(&self, send: impl FnOnce(RoleHandle) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let changing = || Status::unavailable("this node is changing its role");
+        let late = |_| Status::unavailable("the managers did not respond: see 'coffer status'");
+        let mut roles = self.roles.clone();
+        let role = roles.borrow_and_update().clone().ok_or_else(changing)?;
+        tokio::select! {
+            response = timeout(CALL_TIMEOUT, send(role)) => response.map_err(late)?,
+            _ = roles.changed() => Err(changing()),
+        }
+    }
+}
+
+fn fault(error: impl std::error::Error + 'static) -> Status {
+    Status::internal(chain(&error))
+}
+
+/// Combines a response with the key that this node generated, or with the set that the task holds.
+fn set_of(
+    response: &TaskCertificate,
+    own_key: Option<&Guarded>,
+    held: Option<&Arc<CertificateSet>>,
+) -> Result<Arc<CertificateSet>, SetError> {
+    let pair = match &response.chain {
+        Some(chain) => own_key.or(response.key.as_ref()).map(|key| (key, chain.as_str())),
+        None => held.map(|held| (held.key.as_ref(), held.chain())),
+    };
+    let (key, chain) = pair.ok_or(SetError::Invalid)?;
+    match held.filter(|held| held.chain() == chain && held.roots() == response.roots) {
+        Some(same) => Ok(Arc::clone(same)),
+        None => {
+            CertificateSet::parse(key.expose(), chain, &response.roots, clock::now()).map(Arc::new)
+        }
+    }
+}
+
+/// Sends a request. If `is_direct` is set, a worker bypasses its session, which a follower may
+/// forward, so that the manager sees the worker's own address.
+async fn send_request(
+    role: RoleHandle,
+    request: TaskCertificateRequest,
+    is_direct: bool,
+) -> Result<TaskCertificate, Status> {
+    match role {
+        RoleHandle::Manager(manager) => {
+            Ok(manager.task_certificate(manager.node_id(), request).await?)
+        }
+        RoleHandle::Worker(worker) => {
+            let mut client = worker.assigned().wait_for_reporter().await.client;
+            if is_direct {
+                client = DispatcherClient::new(worker.dial_directly().await?)
+                    .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
+            }
+            let response = client.task_certificate(wire::request_to(request)).await?;
+            wire::parse_response(response.into_inner())
+        }
+    }
+}
+
+async fn send_reports(role: RoleHandle, reports: Vec<TaskCertificateReport>) -> Result<(), Status> {
+    match role {
+        RoleHandle::Manager(manager) => {
+            Ok(manager.report_certificates(manager.node_id(), reports).await?)
+        }
+        RoleHandle::Worker(worker) => {
+            let Reporter { mut client, session_id } = worker.assigned().wait_for_reporter().await;
+            let reports = reports.into_iter().map(wire::report_to).collect();
+            let request = ReportCertificatesRequest { session_id, reports };
+            client.report_certificates(request).await.map(drop)
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Keeps one task's certificates current. A single loop fetches, switches and notifies, so no
+//! certificate changes while the task's reload command is running.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::TaskId;
+use coffer_core::service::{CertificateGrant, Signal};
+use coffer_core::workload::TaskCertificateReport;
+use coffer_runner::Prober;
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tonic::{Code, Status};
+
+use super::client::Fetched;
+use super::notifier::{NotLoaded, Notifier};
+use super::schedule::{RETRY_FIRST, Schedule};
+use super::{CertificateClient, HeldCertificate};
+use crate::run::Job;
+use crate::task_content::is_volume;
+use crate::task_start::RunError;
+use crate::work::Work;
+
+/// How often to read the wall clock, in order to notice a suspend or a clock step.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state of one task's renewals.
+pub(crate) struct Renewer {
+    task: TaskId,
+    team: String,
+    client: Arc<CertificateClient>,
+    works: watch::Receiver<Arc<Work>>,
+    /// The `certificates_revision` of the last assignment that was acted on.
+    assigned_revision: Option<u64>,
+    slots: Vec<Slot>,
+    /// The certificates fetched so far, in the order of `slots`.
+    held: Vec<HeldCertificate>,
+    /// The signals sent since the last switch. Neither a second certificate nor the retry of a
+    /// command repeats them.
+    sent: Vec<Signal>,
+}
+
+/// The schedules of one certificate.
+struct Slot {
+    position: u8,
+    grant: CertificateGrant,
+    request: Schedule,
+    notification: Schedule,
+    reported: Option<TaskCertificateReport>,
+}
+
+/// A request to the task's main loop, which owns its files and its record with the supervisor.
+pub(crate) struct Update {
+    pub certificates: Vec<HeldCertificate>,
+    pub changes_files: bool,
+    pub done: oneshot::Sender<Result<(), String>>,
+}
+
+/// A handle to a running renewer. Dropping it stops the renewer.
+pub(crate) struct Renewals {
+    pub updates: mpsc::Receiver<Update>,
+    running: JoinSet<()>,
+}
+
+impl Renewals {
+    pub(crate) fn stop(&mut self) {
+        self.running.abort_all();
+    }
+}
+
+impl Renewer {
+    pub(crate) fn new(job: &Job, works: watch::Receiver<Arc<Work>>) -> Self {
+        let slot = |(grant, position)| Slot {
+            position,
+            grant,
+            request: Schedule::default(),
+            notification: Schedule::default(),
+            reported: None,
+        };
+        let assigned_revision = revision_of(&works.borrow(), job.task);
+        Self {
+            task: job.task,
+            team: job.charge.prefix().to_owned(),
+            client: Arc::clone(&job.certificates),
+            works,
+            assigned_revision,
+            slots: job.spec.certificates.iter().cloned().zip(0..).map(slot).collect(),
+            held: Vec::new(),
+            sent: Vec::new(),
+        }
+    }
+
+    /// Fetches a new task's certificates, retrying until the managers issue or refuse them.
+    pub(crate) async fn fetch_first(
+        &mut self,
+        job: &Job,
+    ) -> Result<Vec<HeldCertificate>, RunError> {
+        // A volume's consumers may still have the certificate of an earlier task.
+        let is_loaded = !job.facts.as_deref().is_some_and(is_volume);
+        while let Some(slot) = self.slots.get(self.held.len()) {
+            let fetched = self.fetch(slot).await;
+            let slot = &mut self.slots[self.held.len()];
+            let status = match fetched {
+                Ok(Fetched { set: current, revision, renew_in }) => {
+                    slot.request = Schedule::after(renew_in.max(RETRY_FIRST));
+                    let loaded_revision = if is_loaded { revision } else { 0 };
+                    self.held.push(HeldCertificate {
+                        current,
+                        former: None,
+                        revision,
+                        loaded_revision,
+                        is_loaded,
+                    });
+                    continue;
+                }
+                Err(status) => status,
+            };
+            let error = status.message().to_owned();
+            if is_refusal(&status) {
+                return Err(RunError::Certificate(slot.grant.target.clone(), error));
+            }
+            slot.request.fail(error, None);
+            slot.report(self.task, None, &self.client);
+            sleep(slot.request.remaining()).await;
+        }
+        Ok(self.held.clone())
+    }
+
+    /// Starts renewing the certificates of a task that was started or adopted.
+    pub(crate) fn start(mut self, job: &Job, held: &[HeldCertificate], prober: Prober) -> Renewals {
+        let ((sender, updates), mut running) = (mpsc::channel(1), JoinSet::new());
+        if !held.is_empty() {
+            self.held = held.to_vec();
+            running.spawn(self.run(Notifier::new(job, prober), sender));
+        }
+        Renewals { updates, running }
+    }
+
+    async fn run(mut self, mut notifier: Notifier, updates: mpsc::Sender<Update>) {
+        loop {
+            // Notify first, because the previous daemon may have left a notification pending.
+            if self.notify(&mut notifier).await {
+                apply(&updates, self.held.clone(), false).await.ok();
+            }
+            self.report();
+            self.wait(&notifier).await;
+            self.renew(&notifier, &updates).await;
+            // Report before running a command, which may take a long time.
+            if self.slots.iter().any(|slot| slot.grant.exec.is_some()) {
+                self.report();
+            }
+        }
+    }
+
+    /// Waits until a request or a notification may be due.
+    async fn wait(&mut self, notifier: &Notifier) {
+        let pending = self
+            .slots
+            .iter()
+            .zip(&self.held)
+            .filter(|(slot, held)| slot.is_pending(held, notifier));
+        let schedules = pending
+            .map(|(slot, _)| &slot.notification)
+            .chain(self.slots.iter().map(|slot| &slot.request));
+        let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
+        let (task, known) = (self.task, self.assigned_revision);
+        let is_new = |work: &Arc<Work>| revision_of(work, task) > known;
+        tokio::select! {
+            biased;
+            Ok(work) = self.works.wait_for(is_new) => self.assigned_revision = revision_of(&work, task),
+            () = sleep(pause) => return,
+        }
+        for (slot, held) in self.slots.iter_mut().zip(&self.held) {
+            if self.assigned_revision > Some(held.revision) {
+                slot.request.make_due();
+            }
+        }
+    }
+
+    async fn fetch(&self, slot: &Slot) -> Result<Fetched, Status> {
+        let held = self.held.get(usize::from(slot.position)).map(|held| &held.current);
+        self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, held).await
+    }
+
+    /// Fetches the certificates that are due, and switches all that changed in one step.
+    async fn renew(&mut self, notifier: &Notifier, updates: &mpsc::Sender<Update>) {
+        let due: Vec<_> =
+            (0..self.held.len()).filter(|at| self.slots[*at].request.is_due()).collect();
+        let responses = join_all(due.iter().map(|at| self.fetch(&self.slots[*at]))).await;
+        let (mut next, mut changed) = (self.held.clone(), Vec::new());
+        for (at, response) in due.iter().zip(&responses) {
+            if let Ok(fetched) = response
+                && next[*at].update(fetched, self.assigned_revision)
+            {
+                changed.push(*at);
+            }
+        }
+        let mut switched = Ok(());
+        if !changed.is_empty() {
+            notifier.settle().await;
+            switched = apply(updates, next.clone(), true).await.map_err(Status::internal);
+        }
+        if switched.is_ok() {
+            self.held = next;
+            for at in changed {
+                self.slots[at].notification.make_due();
+                self.sent.clear();
+            }
+        }
+        for (at, response) in due.into_iter().zip(responses) {
+            let request = &mut self.slots[at].request;
+            match switched.clone().and(response) {
+                Ok(fetched) => *request = Schedule::after(fetched.renew_in.max(RETRY_FIRST)),
+                Err(status) => {
+                    let expiry = self.held[at].current.expires_at_secs;
+                    let error = format!("cannot renew: {}", status.message());
+                    request.fail(error, (!is_outage(&status)).then_some(expiry));
+                }
+            }
+        }
+    }
+
+    /// Sends the notifications that are due. Returns whether any succeeded.
+    async fn notify(&mut self, notifier: &mut Notifier) -> bool {
+        let mut has_notified = false;
+        for (slot, held) in self.slots.iter_mut().zip(&mut self.held) {
+            if !slot.is_pending(held, notifier) || !slot.notification.is_due() {
+                continue;
+            }
+            match notifier.notify(&slot.grant, &mut self.sent).await {
+                Ok(()) => {
+                    held.mark_loaded();
+                    (slot.notification, has_notified) = (Schedule::default(), true);
+                }
+                Err(NotLoaded::Waiting) => slot.notification = Schedule::after(RETRY_FIRST),
+                Err(NotLoaded::Failed(error)) => {
+                    slot.notification.fail(error, Some(held.previous().expires_at_secs));
+                }
+            }
+        }
+        has_notified
+    }
+
+    fn report(&mut self) {
+        for (slot, held) in self.slots.iter_mut().zip(&self.held) {
+            slot.report(self.task, Some(held), &self.client);
+        }
+    }
+}
+
+impl Drop for Renewer {
+    fn drop(&mut self) {
+        self.client.forget(self.task);
+    }
+}
+
+impl Slot {
+    fn is_pending(&self, held: &HeldCertificate, notifier: &Notifier) -> bool {
+        !held.is_loaded && notifier.applies_to(&self.grant)
+    }
+
+    /// Reports the certificate's status if it has changed.
+    fn report(&mut self, task: TaskId, held: Option<&HeldCertificate>, client: &CertificateClient) {
+        let error = self.request.error.as_ref().or(self.notification.error.as_ref());
+        let report = TaskCertificateReport {
+            task,
+            position: self.position,
+            serial: held.map(|held| held.current.serial),
+            revision: held.map_or(0, |held| held.revision),
+            loaded_revision: held.map_or(0, |held| held.loaded_revision),
+            error: error.cloned().unwrap_or_default(),
+        };
+        if self.reported.as_ref() == Some(&report) {
+            return;
+        }
+        if let Some(error) = error {
+            let expires_at_secs = held.map(|held| held.current.expires_at_secs);
+            tracing::warn!(%task, certificate = self.grant.target, error, expires_at_secs, "cannot update a task's certificate; retrying");
+        }
+        client.report(self.reported.insert(report).clone());
+    }
+}
+
+async fn apply(
+    updates: &mpsc::Sender<Update>,
+    certificates: Vec<HeldCertificate>,
+    changes_files: bool,
+) -> Result<(), String> {
+    let (done, outcome) = oneshot::channel();
+    updates.send(Update { certificates, changes_files, done }).await.ok();
+    outcome.await.unwrap_or_else(|_| Err("the task is stopping".to_owned()))
+}
+
+fn revision_of(work: &Work, task: TaskId) -> Option<u64> {
+    work.assignments.get(&task).map(|assignment| assignment.certificates_revision)
+}
+
+/// Returns whether the managers are unreachable. A broken connection has several possible codes.
+fn is_outage(status: &Status) -> bool {
+    use Code::{Aborted, Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    matches!(status.code(), Aborted | Cancelled | DeadlineExceeded | Unavailable | Unknown)
+}
+
+fn is_refusal(status: &Status) -> bool {
+    !is_outage(status) && !matches!(status.code(), Code::ResourceExhausted | Code::Internal)
+}

@@ -1,0 +1,120 @@
+//! The messages with which workers fetch and report their tasks' certificates.
+
+use std::net::IpAddr;
+
+use coffer_core::id::TaskId;
+use coffer_core::workload::{TaskCertificateReport, TaskCertificateRequest};
+use coffer_manager::TaskCertificate;
+use coffer_memory::Guarded;
+use coffer_pki::workload::{CSR_BYTES_MAX, Serial};
+use coffer_proto::swarmkit;
+use tonic::Status;
+
+/// The maximum number of reports in one call, which keeps its log entry small.
+pub(super) const REPORTS_MAX: usize = 100;
+
+pub(super) fn request_to(request: TaskCertificateRequest) -> swarmkit::TaskCertificateRequest {
+    swarmkit::TaskCertificateRequest {
+        task_id: request.task.to_string(),
+        position: request.position.into(),
+        csr: request.csr,
+        held: serial_to(request.held),
+    }
+}
+
+/// Parses a request that arrived from `address`.
+pub fn parse_request(
+    request: swarmkit::TaskCertificateRequest,
+    address: Option<IpAddr>,
+) -> Result<TaskCertificateRequest, Status> {
+    if request.csr.len() > CSR_BYTES_MAX {
+        let text = format!("a signing request may have at most {CSR_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(text));
+    }
+    let (task, position) = parse_grant(&request.task_id, request.position)?;
+    Ok(TaskCertificateRequest {
+        task,
+        position,
+        held: parse_serial(&request.held)?,
+        address,
+        csr: request.csr,
+    })
+}
+
+pub fn response_to(response: TaskCertificate) -> swarmkit::TaskCertificateResponse {
+    swarmkit::TaskCertificateResponse {
+        serial: serial_to(Some(response.serial)),
+        chain: response.chain,
+        // The message's buffer is wiped when it is freed.
+        key: response.key.map(|key| key.expose().to_vec()),
+        roots: response.roots,
+        revision: response.revision,
+        renew_in_secs: response.renew_in_secs,
+        expires_at_secs: response.expires_at_secs,
+    }
+}
+
+pub(super) fn parse_response(
+    response: swarmkit::TaskCertificateResponse,
+) -> Result<TaskCertificate, Status> {
+    let key = response.key.map(|key| Guarded::filled(key.len(), |room| room.copy_from_slice(&key)));
+    Ok(TaskCertificate {
+        serial: Serial::from_bytes(&response.serial).ok_or_else(|| invalid("serial number"))?,
+        chain: response.chain,
+        key: key.transpose().map_err(|error| Status::resource_exhausted(error.to_string()))?,
+        roots: response.roots,
+        revision: response.revision,
+        renew_in_secs: response.renew_in_secs,
+        expires_at_secs: response.expires_at_secs,
+    })
+}
+
+pub(super) fn report_to(report: TaskCertificateReport) -> swarmkit::TaskCertificateReport {
+    swarmkit::TaskCertificateReport {
+        task_id: report.task.to_string(),
+        position: report.position.into(),
+        serial: serial_to(report.serial),
+        revision: report.revision,
+        loaded_revision: report.loaded_revision,
+        error: report.error,
+    }
+}
+
+pub fn parse_reports(
+    reports: Vec<swarmkit::TaskCertificateReport>,
+) -> Result<Vec<TaskCertificateReport>, Status> {
+    if reports.len() > REPORTS_MAX {
+        let text = format!("a call may report at most {REPORTS_MAX} certificates");
+        return Err(Status::invalid_argument(text));
+    }
+    let parse = |report: swarmkit::TaskCertificateReport| {
+        let (task, position) = parse_grant(&report.task_id, report.position)?;
+        Ok(TaskCertificateReport {
+            task,
+            position,
+            serial: parse_serial(&report.serial)?,
+            revision: report.revision,
+            loaded_revision: report.loaded_revision,
+            error: report.error,
+        })
+    };
+    reports.into_iter().map(parse).collect()
+}
+
+fn parse_grant(task: &str, position: u32) -> Result<(TaskId, u8), Status> {
+    let task = TaskId::parse(task).map_err(|_| invalid("task ID"))?;
+    Ok((task, position.try_into().map_err(|_| invalid("certificate position"))?))
+}
+
+fn serial_to(serial: Option<Serial>) -> Vec<u8> {
+    serial.map(|serial| serial.bytes().to_vec()).unwrap_or_default()
+}
+
+fn parse_serial(bytes: &[u8]) -> Result<Option<Serial>, Status> {
+    let parse = || Serial::from_bytes(bytes).ok_or_else(|| invalid("serial number"));
+    (!bytes.is_empty()).then(parse).transpose()
+}
+
+fn invalid(field: &str) -> Status {
+    Status::invalid_argument(format!("invalid {field}"))
+}
