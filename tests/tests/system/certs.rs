@@ -1,4 +1,6 @@
 //! Certificates for workloads.
 
+mod files;
 mod servers;
 mod specs;
+mod volumes;

@@ -3,7 +3,7 @@
 mod canary;
 mod clean_root;
 mod crash;
-mod credentials;
+pub(crate) mod credentials;
 mod delivery;
 mod dev;
 mod drivers;

@@ -1,7 +1,7 @@
 //! Tests an unmodified Docker Engine as a worker for managers that run `cofferd`.
 
 mod client;
-mod consumers;
+pub(crate) mod consumers;
 mod failures;
 mod images;
 mod import;
@@ -11,7 +11,7 @@ mod stacks;
 mod suites;
 mod swarm;
 mod tutorial;
-mod volumes;
+pub(crate) mod volumes;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::{Node, cluster, faketime, skipped, wait_for, wait_until};

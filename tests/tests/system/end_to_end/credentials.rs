@@ -23,7 +23,7 @@ const UNIT_BYTES_MAX: usize = 1 << 20;
 /// for a response.
 const SILENT: usize = 70;
 
-fn node() -> Option<Node> {
+pub(crate) fn node() -> Option<Node> {
     let node = Node::for_test()?;
     if !coffer_tests::node::is_root() {
         coffer_tests::skipped("needs root, because systemd reads credentials as root");
@@ -37,7 +37,7 @@ fn credentials(node: &Node) -> PathBuf {
 }
 
 /// Requests a credential, as systemd does when it starts a unit.
-fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
+pub(crate) fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
     let own = format!("{}/unit/{unit}/{id}", random_name());
     let (kind, flags) = (SocketType::STREAM, SocketFlags::CLOEXEC);
     let socket = socket_with(AddressFamily::UNIX, kind, flags, None).unwrap();
@@ -50,7 +50,7 @@ fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
 }
 
 /// Returns the credential's contents, or `None` if the unit would fail to start.
-fn read_credential(mut unit: UnixStream) -> Option<String> {
+pub(crate) fn read_credential(mut unit: UnixStream) -> Option<String> {
     let mut read = Vec::new();
     if let Err(error) = unit.read_to_end(&mut read) {
         assert_ne!(error.kind(), io::ErrorKind::WouldBlock, "timed out waiting for the credential");

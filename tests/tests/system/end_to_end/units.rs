@@ -69,4 +69,30 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     );
     machine.run("coffer secret rollback --wait pw");
     assert_eq!(["restarted", "plain"].map(|name| reads(&machine, name)), ["12bad2", "12"]);
+    renewal_restarts_only_units_with_the_certificate(&machine);
+}
+
+fn renewal_restarts_only_units_with_the_certificate(machine: &Machine) {
+    machine.run("coffer volume create proxy --cert web --secret pw");
+    for (name, ids, opt_in) in [
+        ("tls", "web.key.pem web.cert.pem", OPT_IN),
+        ("manual", "web.both.pem", ""),
+        ("other", "pw", OPT_IN),
+    ] {
+        let loads =
+            ids.split(' ').map(|id| format!("LoadCredential={id}:/run/coffer/credentials.sock"));
+        let loads = loads.collect::<Vec<_>>().join("\n");
+        let program = format!("/bin/sh -c 'printf x >>/run/{name}.reads; exec sleep infinity'");
+        let unit = format!("[Service]\nType=exec\n{loads}\n{opt_in}\nExecStart={program}");
+        machine.run(&format!("cat >/etc/systemd/system/proxy@{name}.service <<'END'\n{unit}\nEND"));
+        machine.run(&format!("systemctl start proxy@{name}"));
+        wait_until("the unit has started", || reads(machine, name) == "x");
+    }
+    machine.run("coffer cert renew -d proxy");
+    wait_until("the unit is restarted", || reads(machine, "tls") == "xx");
+    wait_until("only the unit that did not opt in is outdated", || {
+        machine.run("coffer volume ps --format '{{.Secrets}}' proxy")
+            == "outdated certificate\npw@2\ncurrent certificate\n"
+    });
+    assert_eq!(["manual", "other"].map(|name| reads(machine, name)), ["x", "x"]);
 }

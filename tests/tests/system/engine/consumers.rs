@@ -22,7 +22,7 @@ test "$(cat /run/secrets/pw)" != bad || exit 3
 while :; do sleep 1 & wait; done"#;
 const RESTART: &str = "--label=coffer.on-rotation=restart";
 
-fn docker(engine: &Engine, args: &[&str]) -> Run {
+pub(crate) fn docker(engine: &Engine, args: &[&str]) -> Run {
     let host = format!("unix://{}", engine.socket().display());
     Run::of(engine.client().args(["--host", &host]).args(args), b"")
 }
@@ -35,7 +35,7 @@ fn start(engine: &Engine, name: &str, flags: &[&str]) {
 }
 
 /// Removes the named containers, and then removes the volume from the engine.
-fn remove(engine: &Engine, names: &[&str]) {
+pub(crate) fn remove(engine: &Engine, names: &[&str]) {
     docker(engine, &[&["rm", "-f"], names].concat()).assert_ok();
     docker(engine, &["volume", "rm", "shop"]).assert_ok();
 }
@@ -56,7 +56,7 @@ fn create_volume(node: &Node) {
     node.coffer(&["volume", "create", "shop", "--secret", "pw"]).assert_ok();
 }
 
-fn wait_for_consumers(node: &Node, expected: &str) {
+pub(crate) fn wait_for_consumers(node: &Node, expected: &str) {
     let format = "{{.Name}} {{.Secrets}} {{.OnRotation}}";
     wait_until(expected, || node.coffer(&["volume", "ps", "--format", format]).stdout == expected);
 }

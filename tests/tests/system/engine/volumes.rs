@@ -73,7 +73,7 @@ pub(super) fn link_driver(node: &Node) -> String {
 }
 
 /// Returns a node that serves volumes to this engine.
-pub(super) fn node_beside(engine: &Engine) -> Option<Node> {
+pub(crate) fn node_beside(engine: &Engine) -> Option<Node> {
     let node = engine.image().and_then(|_| Node::for_test())?;
     let plugins = node.scratch().path("plugins");
     engine.inside(&link_driver(&node));

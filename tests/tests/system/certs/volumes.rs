@@ -1,0 +1,74 @@
+//! Tests certificates for containers and systemd units that Coffer does not run.
+
+use coffer_tests::engine::Engine;
+use coffer_tests::wait_until;
+
+use super::files::{is_settled, program, renew, serial_of, serials_in, wait_for_status};
+use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::engine::consumers::{docker, remove, wait_for_consumers};
+use crate::engine::volumes::node_beside;
+
+#[test]
+fn renewal_notifies_only_containers_that_opt_in() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    let daemon = node.start_cluster();
+    node.coffer(&["volume", "create", "shop", "--cert", "web"]).assert_ok();
+    let reads = |name| serials_in(&docker(&engine, &["logs", name]).stdout);
+    let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
+    let script = program("trap show HUP; show");
+    for (name, label) in [
+        ("plain", "a=b"),
+        ("restarted", "coffer.on-rotation=restart"),
+        ("signaled", "coffer.on-rotation=HUP"),
+    ] {
+        let run = ["run", "-d", "--network=none", "--name", name, "--label", label, mount];
+        docker(&engine, &[&run[..], &["box:1", "sh", "-c", &script]].concat()).assert_ok();
+        wait_until("the container has started", || reads(name).len() == 1);
+    }
+    let current = "plain current certificate nothing\nrestarted current certificate restart\nsignaled current certificate signal\n";
+    wait_for_consumers(&node, current);
+    renew(&node, "shop");
+    let renewed = wait_for_status(&node, "shop", |one| one.is_current).remove(0).serial;
+    for name in ["restarted", "signaled"] {
+        wait_until(name, || reads(name)[1..] == [renewed.as_str()]);
+    }
+    wait_for_consumers(&node, current);
+    assert_eq!(reads("plain").len(), 1);
+    wait_for_status(&node, "shop", |one| !one.is_loaded);
+    docker(&engine, &["rm", "-f", "plain"]).assert_ok();
+    wait_for_status(&node, "shop", is_settled);
+    remove(&engine, &["restarted", "signaled"]);
+    daemon.stop();
+}
+
+#[test]
+fn unit_gets_one_set_despite_a_renewal_between_loads() {
+    let Some(node) = credentials::node() else { return };
+    // The unit does not exist, so the daemon must not ask the host's systemd about it.
+    let mut command = node.cofferd();
+    command.env("PATH", "/nonexistent");
+    let daemon = coffer_tests::Daemon::start(&node, command);
+    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).assert_ok();
+    let load = |id| read_credential(request_credential(&node, "shop.service", id));
+    let renewed = || {
+        renew(&node, "shop");
+        wait_for_status(&node, "shop", |one| one.is_current).remove(0).serial
+    };
+    let first = wait_for_status(&node, "shop", is_settled).remove(0).serial;
+    let chain = load("web.cert.pem").unwrap();
+    let second = renewed();
+    assert_eq!(serial_of(&load("web.key.pem").unwrap(), &chain), first);
+    wait_for_consumers(&node, "shop.service outdated certificate nothing\n");
+
+    let chain = load("web.cert.pem").unwrap();
+    assert_eq!(serial_of(&load("web.key.pem").unwrap(), &chain), second);
+    wait_for_status(&node, "shop", is_settled);
+
+    // After two renewals the matching key is gone, so the unit must fail.
+    load("web.cert.pem").unwrap();
+    assert_ne!(renewed(), renewed());
+    assert_eq!(load("web.key.pem"), None);
+    daemon.stop();
+}
