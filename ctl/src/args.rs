@@ -223,6 +223,7 @@ pub(crate) enum SwarmCommand {
         /// Recover the cluster from this manager when the others are permanently lost. They will be
         /// rejected if they return
         #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
+        #[arg(conflicts_with_all = ["api_addr", "api_name"])]
         force_new_cluster: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]
@@ -259,8 +260,18 @@ pub(crate) enum SwarmCommand {
     /// Update swarm-wide settings
     #[command(arg_required_else_help = true)]
     #[command(after_help = "Examples:\n  coffer swarm update --autolock=true\n  \
+                      coffer swarm update --api-addr 0.0.0.0:2376\n  \
                       coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
     Update(UpdateSwarmArgs),
+    /// Show the API port's settings, and where each manager listens
+    #[command(after_help = "Examples:\n  coffer swarm api\n  coffer swarm api --ca > api-ca.pem")]
+    Api {
+        /// Only display the CA certificate that HTTPS clients of the port must trust
+        #[arg(long, conflicts_with = "format")]
+        ca: bool,
+        #[command(flatten)]
+        format: JsonArgs,
+    },
     /// Show the unlock key, and activate it if it is pending
     #[command(after_help = "Example:\n  coffer swarm unlock-key --rotate")]
     UnlockKey {

@@ -276,9 +276,21 @@ impl Client {
         args: &UpdateSwarmArgs,
         dry_run: bool,
     ) -> Result<Option<PendingKey>, CallError> {
-        let settings = Some(swarm_settings(&args.settings));
+        let mut settings = swarm_settings(&args.settings);
+        if let Some(name) = &args.api_cert {
+            let chain =
+                if name == "none" && args.api_key.is_none() { String::new() } else { name.clone() };
+            let key = args.api_key.clone().unwrap_or_else(|| chain.clone());
+            settings.api.get_or_insert_default().secrets = Some(v1::ApiPortSecrets { chain, key });
+        }
+        let settings = Some(settings);
         let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
         self.request(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
+    }
+
+    /// Returns the API port's settings, once the managers have applied them.
+    pub(crate) async fn api_port(&self) -> Result<v1::ApiPortResponse, CallError> {
+        self.request(self.swarm().api_port(v1::ApiPortRequest {})).await
     }
 
     /// Activates the pending unlock key that has the given version.
@@ -408,6 +420,12 @@ fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
     v1::SwarmSettings {
         task_history_limit: args.task_history_limit,
         cert_expiry_secs: args.cert_expiry,
+        api: args.has_api_settings().then(|| v1::ApiPortChange {
+            addr: args.api_addr.clone(),
+            sets_names: !args.api_name.is_empty(),
+            names: if args.api_name == ["none"] { Vec::new() } else { args.api_name.clone() },
+            secrets: None,
+        }),
         ..v1::SwarmSettings::default()
     }
 }

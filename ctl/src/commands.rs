@@ -1,6 +1,7 @@
 //! Command implementations. Each takes parsed arguments, calls the daemon and prints the result.
 
 mod access;
+mod api_port;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod ca;
@@ -135,6 +136,7 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
         SwarmCommand::UnlockKey { quiet, rotate, format } => {
             lock::unlock_key(host, rotate, quiet, format).await
         }
+        SwarmCommand::Api { ca, format } => api_port::show(host, ca, format).await,
         SwarmCommand::Unlock => lock::unlock(host).await,
         SwarmCommand::Ca(args) => ca::run(host, args).await,
         SwarmCommand::RotateKeys { detach } => keys::rotate(host, detach).await,

@@ -150,6 +150,16 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "restarts_roll_node_by_node_and_stop_on_failure",
     ),
+    other(
+        "the API port of manager {name} is closed",
+        &[],
+        "every_manager_follows_the_api_port_setting",
+    ),
+    other(
+        "manager {name} cannot load the API port's new certificate",
+        &[],
+        "operators_certificate_is_reloaded_when_rotated",
+    ),
     other("manager {name} cannot load the --tls-ca", &[], CLIENTS),
     other("manager {name} accepts client certificates without an extended key usage", &[], CLIENTS),
 ];

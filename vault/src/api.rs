@@ -1,4 +1,4 @@
-//! The gRPC API that `coffer` calls, served on the Unix socket and at `--api-addr`. Each method
+//! The gRPC API that `coffer` calls, served on the Unix socket and on the API port. Each method
 //! converts the request, delegates the work, and converts the result. Docker's clients reach the
 //! same methods through the `coffer-docker` crate.
 
@@ -49,10 +49,10 @@ pub use node_port::serve_nodes;
 /// a challenge or log in.
 const STRANGER_STREAMS_MAX: u32 = 2;
 
-/// Serves both gRPC and Docker's API on the socket and `--api-addr`, until `stop` completes.
+/// Serves both gRPC and Docker's API on the socket and the API port, until `stop` completes.
 pub(crate) async fn serve(
     socket: UnixListener,
-    remote: Option<remote::Remote>,
+    remote: remote::Remote,
     daemon: Arc<Daemon>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
         docker,
         callers: daemon.callers.handle(),
     };
-    let _remote = remote.map(|remote| remote.start(&daemon, servers.clone()));
+    let _remote = remote.start(&daemon, servers.clone()).await;
     tokio::spawn(listener::route_connections(socket, servers));
     let server = |incoming, streams_max, stop| {
         let gate = authorize::GateLayer::new(Arc::clone(&daemon));

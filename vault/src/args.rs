@@ -8,11 +8,10 @@ use clap::{Parser, ValueEnum};
 use coffer_audit::Sink;
 use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
-use coffer_manager::client_certificates::ApiPort;
 use coffer_runner::NetworkPool;
 use rustls::pki_types::ServerName;
 
-use crate::api::remote::TlsFiles;
+use crate::api::remote::{HostOverride, TlsFiles};
 use crate::metrics;
 
 /// The Docker Engine's default socket.
@@ -162,22 +161,23 @@ pub struct Args {
     #[arg(long, env = "COFFERD_NETWORK_POOL", value_name = "CIDR", default_value = "10.213.0.0/16", value_parser = NetworkPool::parse)]
     pub network_pool: NetworkPool,
 
-    /// Address for serving `coffer login` and Docker clients on other machines over TLS, typically
-    /// 0.0.0.0:2376
+    /// Address of the API port on this host, in any role. Overrides the cluster's setting, which
+    /// needs no restart: `coffer swarm update --api-addr`
     #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT")]
     pub api_addr: Option<SocketAddr>,
 
-    /// Hostname or IP address that clients use to reach --api-addr, for invitations and the server
-    /// certificate; may be repeated
-    #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', requires = "api_addr", value_parser = parse_name)]
+    /// Hostname or IP address of this host's API port, in addition to those from `coffer swarm
+    /// update --api-name`; may be repeated
+    #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
     pub api_name: Vec<String>,
 
     /// PEM file with your own CA. Docker clients with a certificate from this CA need no login, and
     /// belong to the group tls-ca
-    #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["api_addr", "tls_cert", "tls_key"])]
+    #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
 
-    /// PEM server certificate presented to Docker clients with --tls-ca. Reloaded when it changes
+    /// PEM server certificate for the API port with --tls-ca. Overrides `coffer swarm update
+    /// --api-cert`, and is reloaded when it changes
     #[arg(long, env = "COFFERD_TLS_CERT", value_name = "FILE", requires = "tls_ca")]
     pub tls_cert: Option<PathBuf>,
 
@@ -232,13 +232,13 @@ impl Args {
         }
     }
 
-    /// Returns the remote API's address and TLS files.
-    pub(crate) fn api(&self) -> Option<(ApiPort, Option<TlsFiles>)> {
+    /// Returns this host's overrides for the API port.
+    pub(crate) fn api(&self) -> HostOverride {
         let files = || {
             let (ca, certificate) = (self.tls_ca.clone()?, self.tls_cert.clone()?);
             Some(TlsFiles { ca, certificate, key: self.tls_key.clone()? })
         };
-        Some((ApiPort { addr: self.api_addr?, names: self.api_name.clone() }, files()))
+        HostOverride { addr: self.api_addr, names: self.api_name.clone(), files: files() }
     }
 }
 

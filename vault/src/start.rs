@@ -190,10 +190,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
     tracing::info!(delivery = delivery.name(), %kernel, "starting");
     let metrics = metrics_listener(args.metrics_addr).await?;
-    let remote = match args.api() {
-        Some((port, files)) => Some(Remote::bind(port, files).await?),
-        None => None,
-    };
+    let remote = Remote::open(args.api()).await?;
     let space = Space::watch(args.state_dir.clone())
         .map_err(|source| StartError::Runtime { what: "the disk space monitor", source })?;
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };

@@ -11,11 +11,9 @@ use trust::TrustCommand;
 
 /// A walkthrough for new users, shown below the list of commands.
 pub(super) const GUIDE: &str = "To let a colleague read the secrets whose names start with 'shop-':
-  1. Enable remote access (needed only once). On each manager in turn, add
-     COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or pass --api-addr
-     to cofferd), and run 'systemctl restart coffer'. This also restarts the
-     node's tasks.
-  2. On any manager, run:
+  1. Enable remote access (needed only once). On any manager, run:
+       coffer swarm update --api-addr 0.0.0.0:2376
+  2. Invite her:
        coffer access invite alice --role reader --names 'shop-*'
   3. Send Alice the login line that it prints. She logs in with her SSH key:
        coffer login coffer://...
@@ -50,7 +48,7 @@ not stop a determined user.";
 pub(crate) enum AccessCommand {
     /// Create an identity and print a one-time login line
     #[command(
-        after_help = "The line works once and expires after 15 minutes. Inviting the same person again adds another SSH key.\nWith an OIDC provider, the person can add --oidc to the line instead of using an SSH key.\n--for and --until set when the role expires. To make the identity itself expire, use 'coffer access update'.\nAt least one manager must run with --api-addr; see 'coffer access --help'.\n\nExamples:\n  coffer access invite alice --role reader --names 'shop-*'\n  coffer access invite bob --role admin --names '*'\n  coffer access invite carol --addr vault.example.com:2376      # no role yet"
+        after_help = "The line works once and expires after 15 minutes. Inviting the same person again adds another SSH key.\nWith an OIDC provider, the person can add --oidc to the line instead of using an SSH key.\n--for and --until set when the role expires. To make the identity itself expire, use 'coffer access update'.\nThe API port must be on; see 'coffer access --help'.\n\nExamples:\n  coffer access invite alice --role reader --names 'shop-*'\n  coffer access invite bob --role admin --names '*'\n  coffer access invite carol --addr vault.example.com:2376      # no role yet"
     )]
     Invite(InviteArgs),
     #[command(flatten)]

@@ -107,12 +107,24 @@ pub(crate) struct SwarmSettingsArgs {
     /// Number of tasks to keep per replica, including the current one: 0 to 100 (initially 5)
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) task_history_limit: Option<i64>,
+    /// Address on which every manager serves logins, Docker's API and ACME: IP:PORT (typically
+    /// 0.0.0.0:2376), a PORT on its advertised address, or 'none' (initially none). Requires root
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) api_addr: Option<String>,
+    /// Host name or IP address that clients use to reach the API port, or 'none' (repeatable;
+    /// replaces the current list)
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub(crate) api_name: Vec<String>,
 }
 
 impl SwarmSettingsArgs {
     /// Returns whether no setting was specified.
     pub(crate) fn is_empty(&self) -> bool {
-        self.cert_expiry.is_none() && self.task_history_limit.is_none()
+        self.cert_expiry.is_none() && self.task_history_limit.is_none() && !self.has_api_settings()
+    }
+
+    pub(crate) fn has_api_settings(&self) -> bool {
+        self.api_addr.is_some() || !self.api_name.is_empty()
     }
 }
 
@@ -125,6 +137,13 @@ pub(crate) struct UpdateSwarmArgs {
     pub(crate) autolock: Option<bool>,
     #[command(flatten)]
     pub(crate) settings: SwarmSettingsArgs,
+    /// Secret with your own PEM certificate chain for the API port, or 'none'. Reloaded when it is
+    /// rotated
+    #[arg(long, value_name = "SECRET")]
+    pub(crate) api_cert: Option<String>,
+    /// Secret with the PEM key for --api-cert, unless the key is in the same secret
+    #[arg(long, value_name = "SECRET", requires = "api_cert")]
+    pub(crate) api_key: Option<String>,
     /// Interval between scheduled backups (30m, 6h, 1d), or 0 to disable them. Requires root
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) backup_every: Option<u64>,

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::args::{ExternalCa, JoinArgs, JsonArgs, SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::client::{Client, StatusResponse};
 use crate::commands::versioned::confirm;
-use crate::commands::{lock, role_progress, root};
+use crate::commands::{api_port, lock, role_progress, root};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
@@ -16,7 +16,7 @@ use crate::{clock, human, out};
 /// Printed before the error when `init` succeeds but switching to the external CA fails.
 const SWARM_WITHOUT_EXTERNAL: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after Docker's `swarm init` output.
-const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.";
+const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.";
 /// The maximum number of bytes read from standard input. A join token has only 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
@@ -46,6 +46,12 @@ pub(crate) enum SwarmError {
     StillJoining,
     #[error("{0}")]
     Withheld(String),
+    #[error("the API port is off. Turn it on with: coffer swarm update --api-addr 0.0.0.0:2376")]
+    ApiPortOff,
+    #[error(
+        "the setting was saved, but a manager cannot apply it: {0}. It keeps trying; check with 'coffer swarm api'"
+    )]
+    ApiPortFailed(String),
 }
 
 /// Makes this node the first manager of a cluster.
@@ -76,10 +82,10 @@ pub(crate) async fn init(
     }
     out::progress(init_text(&made))?;
     out::progress(INVITE_HINT)?;
-    match &unlock_key {
-        Some(key) => lock::print_and_activate(&client, "\n", key).await,
-        None => Ok(()),
+    if let Some(key) = &unlock_key {
+        lock::print_and_activate(&client, "\n", key).await?;
     }
+    if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
 }
 
 /// Recovers from a lost quorum by creating a new cluster from this manager's data. First shows a
@@ -224,7 +230,8 @@ pub(crate) async fn join_token(
 /// Updates cluster-wide settings. If any change would be rejected, none is applied.
 pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
-    let is_update = args.autolock.is_some() || !args.settings.is_empty();
+    let is_api = args.settings.has_api_settings() || args.api_cert.is_some();
+    let is_update = args.autolock.is_some() || is_api || !args.settings.is_empty();
     if !is_update && !args.has_backup_settings() && !is_external {
         return Err(SwarmError::NoChange.into());
     }
@@ -245,10 +252,10 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
     }
     let key = if is_update { client.update_swarm(&args, false).await? } else { None };
     out::progress("Swarm updated.")?;
-    if args.autolock.is_none() {
-        return Ok(());
+    if args.autolock.is_some() {
+        lock::finish_update(&client, key).await?;
     }
-    lock::finish_update(&client, key).await
+    if is_api { api_port::confirm(&client).await } else { Ok(()) }
 }
 
 #[cfg(test)]

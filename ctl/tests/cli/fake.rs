@@ -218,6 +218,10 @@ impl Swarm for FakeService {
         Err(Status::failed_precondition("swarm is not locked"))
     }
 
+    async fn api_port(&self, _: Request<v1::ApiPortRequest>) -> RpcResult<v1::ApiPortResponse> {
+        answer(v1::ApiPortResponse::default())
+    }
+
     async fn await_lock(
         &self,
         _: Request<v1::AwaitLockRequest>,

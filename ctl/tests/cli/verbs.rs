@@ -20,7 +20,7 @@ fn init_and_join_token_output_matches_docker() {
     let worker = "To add a worker to this swarm, run the following command:\n\n    \
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
     let init = format!(
-        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.\n"
+        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init));
     let again = "Error response from daemon: This node is already part of a swarm.\n";

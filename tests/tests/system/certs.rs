@@ -4,3 +4,4 @@ mod files;
 mod servers;
 mod specs;
 mod volumes;
+mod api_port;

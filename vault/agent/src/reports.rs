@@ -55,6 +55,12 @@ impl RoleHandle {
         ports.into_iter().collect()
     }
 
+    /// Returns the cluster's API port, if it is on and this node is a manager.
+    pub(super) fn api_port(&self) -> Option<u16> {
+        let Self::Manager(manager) = self else { return None };
+        manager.consensus().with_state(|state| state.cluster()?.settings.api.addr.port())
+    }
+
     pub(super) fn works(&self) -> watch::Receiver<Arc<Work>> {
         match self {
             Self::Manager(manager) => work::of_manager(Arc::clone(manager)),

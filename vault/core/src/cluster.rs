@@ -1,5 +1,6 @@
 //! The cluster's record: its ID, its root CA, and its sealed join token secrets and unlock key.
 
+pub mod api_port;
 pub mod backups;
 pub mod certificate_log;
 pub mod clocks;
@@ -50,7 +51,7 @@ pub struct Cluster {
     pub backups: Backups,
     /// The root CA's generation, and any rotation in progress.
     pub roots: Roots,
-    /// The root CA for API logins. It is created when the first user is invited.
+    /// The root CA for API logins. It is created when the API port is first turned on.
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
     pub settings: Settings,
@@ -90,9 +91,10 @@ pub struct Signer<'a> {
 impl Cluster {
     /// Applies the settings that are present in `change`.
     pub fn configure(&mut self, change: SettingsChange) {
-        let SettingsChange { task_history, cert_expiry_secs, labels, force_rotate } = change;
+        let SettingsChange { task_history, cert_expiry_secs, labels, force_rotate, api } = change;
         self.roots.lifetime_secs = cert_expiry_secs.or(self.roots.lifetime_secs);
         let settings = &mut self.settings;
+        settings.api.apply(api);
         settings.task_history = task_history.or(settings.task_history);
         settings.force_rotate = force_rotate.unwrap_or(settings.force_rotate);
         if let Some(labels) = labels {

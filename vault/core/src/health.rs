@@ -127,13 +127,16 @@ pub struct Facts {
     pub peer_warnings: Vec<Warning>,
 }
 
-/// Facts about this manager's TLS listener for the Docker API.
+/// Facts about this manager's API port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiFacts {
     /// Recently accepted clients whose certificates have no extended key usage.
     pub without_purpose: Vec<String>,
     /// The error from loading the TLS files, if any.
     pub trouble: Option<String>,
+    pub listen_problem: Option<String>,
+    /// The error from loading the certificate and key from secrets, if any.
+    pub pair_problem: Option<String>,
 }
 
 /// A certificate stored in a secret or config, such as a web server's.
@@ -360,6 +363,20 @@ fn audit_sinks(facts: &Facts, all: &mut Vec<Warning>) {
 }
 
 fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
+    if let Some(problem) = &facts.listen_problem {
+        all.push(warning(
+            false,
+            format!("the API port of manager {name} is closed: {problem}"),
+            "the manager keeps trying; free the port, or choose another: coffer swarm update --api-addr IP:PORT",
+        ));
+    }
+    if let Some(problem) = &facts.pair_problem {
+        all.push(warning(
+            false,
+            format!("manager {name} cannot load the API port's new certificate: {problem}"),
+            "rotate or roll back the secrets until they match; for their names, run: coffer swarm api",
+        ));
+    }
     if let Some(trouble) = &facts.trouble {
         all.push(warning(
             false,

@@ -43,6 +43,7 @@ use crate::workload::Workload;
 
 mod access;
 mod act;
+mod api_port;
 mod audit;
 mod backups;
 mod canaries;
@@ -283,6 +284,7 @@ impl State {
     }
 
     fn configure(&mut self, stamp: &mut Stamp, change: SettingsChange) -> Result<Outcome, Refusal> {
+        self.require_api_secrets(change.api.certificate.unwrap_or_default())?;
         let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
         cluster.configure(change);
         (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);

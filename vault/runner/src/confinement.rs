@@ -85,6 +85,14 @@ impl Confiner {
         confiner
     }
 
+    /// Returns a copy that also prevents tasks from binding `port`.
+    #[must_use]
+    pub fn reserving(&self, port: Option<u16>) -> Self {
+        let mut confiner = self.clone();
+        confiner.reserved_ports.extend(port);
+        confiner
+    }
+
     /// Returns the combined memory limit for all command tasks.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes

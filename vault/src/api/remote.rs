@@ -1,10 +1,12 @@
-//! Serves gRPC and Docker's API to other machines at `--api-addr`, over TLS 1.3. A caller
-//! authenticates with a session key or with a certificate issued by `--tls-ca`. Other callers get a
-//! few seconds to log in. No remote caller is root.
+//! The API port, which serves gRPC and Docker's API to other machines over TLS 1.3. A caller
+//! authenticates with a session key or with a certificate issued by `--tls-ca`. Callers with other
+//! keys get a few seconds to log in, and those with none go to `public`. No remote caller is root.
 
 mod certificate;
 mod client;
 mod files;
+mod port;
+pub(super) mod secret_pair;
 mod visitor;
 
 use std::io;
@@ -14,10 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::node::connection_slots::{LimitKey, Share};
-use coffer_manager::client_certificates::ApiPort;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
-use coffer_pki::login::certificate_pem;
 use futures_util::FutureExt as _;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use serde_json::json;
@@ -36,9 +36,11 @@ use crate::node::Daemon;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
 use files::{ClientTrust, Files, LoadedFiles};
+use port::Port;
 use visitor::RemoteCaller;
 
 pub(crate) use files::TlsFiles;
+pub(crate) use port::HostOverride;
 
 /// The limit on concurrent remote connections, which is separate from the local limit. When it is
 /// reached, the oldest connection of the client with the most connections is closed.
@@ -57,6 +59,9 @@ const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + PUBLIC.total + 64
 /// The handshake timeout, as on the node port. An unauthenticated caller then gets the same time to
 /// log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+/// How long connections outlive their listening socket, so that a remote admin who moves or closes
+/// the port still gets the result.
+const DRAIN: Duration = Duration::from_secs(10);
 /// The TCP keepalive idle time, which detects clients that vanish, for example by losing power.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// The delay after a failed accept, which allows time for resources such as descriptors to be
@@ -82,12 +87,12 @@ pub(crate) enum RemoteError {
     CaEnded { path: PathBuf },
 }
 
-/// The remote API's listener, and the `--tls-ca`, `--tls-cert` and `--tls-key` files if they are
-/// set.
+/// The API port, and the `--tls-ca`, `--tls-cert` and `--tls-key` files if they are set.
 pub(crate) struct Remote {
-    listener: TcpListener,
-    port: ApiPort,
-    files: Option<(Files, LoadedFiles)>,
+    port: Port,
+    files: Option<Files>,
+    /// The contents of the files, until they have been applied.
+    loaded: Option<LoadedFiles>,
 }
 
 /// The state shared by all remote connections.
@@ -119,18 +124,18 @@ impl Drop for RemoteServerGuard {
 }
 
 impl Remote {
-    /// Binds the port and reads the TLS files, so that problems are reported at startup.
-    pub(crate) async fn bind(port: ApiPort, files: Option<TlsFiles>) -> Result<Self, RemoteError> {
-        let files = files.map(|files| Files::open(files, clock::now().secs())).transpose()?;
-        let failed = |source| RemoteError::Listen { addr: port.addr, source };
-        let listener = TcpListener::bind(port.addr).await.map_err(failed)?;
-        let addr = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, port: ApiPort { addr, ..port }, files })
+    /// Applies the daemon's own flags, so that problems with them are reported at startup.
+    pub(crate) async fn open(host: HostOverride) -> Result<Self, RemoteError> {
+        let files = host.files.map(|files| Files::open(files, clock::now().secs()));
+        let (files, loaded) = files.transpose()?.unzip();
+        Ok(Self { port: Port::new(host.addr, host.names).await?, files, loaded })
     }
 
-    pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> RemoteServerGuard {
-        tracing::info!(at = %self.port.addr, "serving Docker's API over TLS");
-        daemon.meters().clients.set_api_port(self.port.clone());
+    pub(super) async fn start(
+        mut self,
+        daemon: &Arc<Daemon>,
+        servers: Servers,
+    ) -> RemoteServerGuard {
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let server = RemoteServer {
             daemon: Arc::clone(daemon),
@@ -144,40 +149,62 @@ impl Remote {
             public: PublicServer::new(daemon),
             public_slots: ConnectionSlots::new(PUBLIC),
         };
+        // Open the port before the first local call can ask for its address.
+        self.refresh(&server).await;
         RemoteServerGuard(daemon.callers.spawn(self.serve(Arc::new(server))).abort_handle())
     }
 
-    async fn serve(self, server: Arc<RemoteServer>) {
-        let mut files = self.files.map(|(files, found)| {
-            server.apply_files(found, &files);
-            files
-        });
+    /// Applies any changes to the cluster's settings, this node's role and the TLS files.
+    async fn refresh(&mut self, server: &RemoteServer) {
+        let reload = || self.files.as_mut()?.reload_if_changed(clock::now().secs());
+        if let Some(found) = self.loaded.take().or_else(reload) {
+            server.apply_files(found);
+        }
+        let status = self.port.refresh(&server.daemon).await;
+        server
+            .certificates
+            .set_custom(self.files.as_ref().map(Files::pair).or_else(|| self.port.pair()));
+        server.daemon.meters().clients.set_port_status(status);
+    }
+
+    /// Accepts connections. Changes are checked for on a timer and before each handshake, because
+    /// watching the state would wake this thread for every write.
+    async fn serve(mut self, server: Arc<RemoteServer>) {
         let arriving = ConnectionSlots::new(HANDSHAKES);
         let open = Arc::new(Semaphore::new(OPEN_MAX));
         let mut looks = interval(RECHECK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let accepted = tokio::select! {
-                accepted = accept(&self.listener, &open) => Some(accepted),
-                _ = looks.tick(), if files.is_some() => None,
+            let accepting = async {
+                let socket = self.port.socket()?;
+                Some((accept(&socket.listener, &open).await, socket.open.subscribe()))
             };
-            if let Some(files) = &mut files
-                && let Some(found) = files.reload_if_changed(clock::now().secs())
-            {
-                server.apply_files(found, files);
-            }
+            let accepted = tokio::select! {
+                Some(accepted) = accepting => Some(accepted),
+                _ = looks.tick() => None,
+            };
+            self.refresh(&server).await;
             match accepted {
-                Some(Ok((stream, from, permit))) => {
+                Some((Ok((stream, from, permit)), socket_open)) => {
                     let slot = arriving.take(from.ip());
-                    tokio::spawn(Arc::clone(&server).serve_connection(stream, from, slot, permit));
+                    let serving = Arc::clone(&server).serve_connection(stream, from, slot, permit);
+                    tokio::spawn(until_drained(serving.boxed(), socket_open));
                 }
-                Some(Err(error)) => {
+                Some((Err(error), _)) => {
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
                 None => {}
             }
         }
+    }
+}
+
+/// Serves a connection until shortly after its listening socket closes.
+async fn until_drained(serving: impl Future<Output = ()>, mut socket_open: watch::Receiver<()>) {
+    tokio::select! {
+        () = serving => {}
+        () = socket_open.changed().then(|_| tokio::time::sleep(DRAIN)) => {}
     }
 }
 
@@ -192,13 +219,8 @@ async fn accept(
 
 impl RemoteServer {
     /// Applies newly loaded TLS files to both new and open connections.
-    fn apply_files(&self, found: LoadedFiles, files: &Files) {
-        let (clients, pair) = (&self.daemon.meters().clients, files.pair());
-        if let Some(own) = files.own() {
-            clients.record_own_key(own.key);
-        }
-        clients.set_custom_issuer(pair.cert.last().map(|last| certificate_pem(last)));
-        self.certificates.set_custom(pair);
+    fn apply_files(&self, found: LoadedFiles) {
+        let clients = &self.daemon.meters().clients;
         let is_closed = found.present.is_none();
         self.present.send_replace(found.present);
         let trouble = found.trouble.map(|trouble| chain(&trouble));
@@ -229,7 +251,7 @@ impl RemoteServer {
         };
         let serving = match arrival {
             Arrival::WithKey(stream, visitor) => {
-                return self.serve_caller(*stream, visitor, from, slot).await;
+                return Box::pin(self.serve_caller(*stream, visitor, from, slot)).await;
             }
             Arrival::Anonymous(stream) => {
                 self.public.serve(stream, Transport::Tls, from.ip()).boxed()

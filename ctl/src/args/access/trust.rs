@@ -12,7 +12,7 @@ use crate::args::{JsonArgs, ListArgs};
 const TRUST_HELP: &str =
     "The job needs no stored secret: it presents the JWT issued by its CI service or
 Kubernetes cluster. This command prints the configuration to add to the job.
-At least one manager must run with --api-addr; see 'coffer access --help'.
+The API port must be on; see 'coffer access --help'.
 
 Claims must match exactly. The following claims are required:
   GitHub      repository_id=NUMBER        (gh api repos/OWNER/REPO --jq .id)

@@ -124,6 +124,7 @@ calls! {
     SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", CallRule::Right(Write, Node);
     SwarmStatus = 9, "/coffer.v1.Swarm/Status", CallRule::Right(See, Cluster);
     SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
+    SwarmApiPort = 475, "/coffer.v1.Swarm/ApiPort", CallRule::Right(See, Cluster);
     SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
     SwarmActivateUnlockKey = 400, "/coffer.v1.Swarm/ActivateUnlockKey", UNLOCK_KEY;
     SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", CallRule::Socket;

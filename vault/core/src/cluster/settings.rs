@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use coffer_pki::leaf::LIFETIME_MIN_SECS;
 
+use crate::cluster::api_port::{ApiChange, ApiSettings};
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{CERTIFICATE_LIFETIME_SECS_MAX, TASK_HISTORY, TASK_HISTORY_MAX};
 
@@ -15,6 +16,7 @@ pub struct Settings {
     pub labels: Labels,
     /// A counter that Docker clients increment to request a root CA rotation.
     pub force_rotate: u64,
+    pub api: ApiSettings,
 }
 
 impl Settings {
@@ -33,6 +35,7 @@ pub struct SettingsChange {
     /// Replaces all existing labels.
     pub labels: Option<Labels>,
     pub force_rotate: Option<u64>,
+    pub api: ApiChange,
 }
 
 /// An error for a setting that is out of range.
@@ -71,6 +74,7 @@ impl SettingsChange {
                 cert_expiry_secs,
                 labels: labels.map(Labels::parse).transpose()?,
                 force_rotate,
+                api: ApiChange::default(),
             }),
         }
     }

@@ -59,7 +59,8 @@ impl State {
             SecretAction::Update(class, update) => {
                 let asks_otherwise = update.labels.is_some() && self.driver(update.id).is_some();
                 let own = self.need_on_value(Verb::Write, *class, update.id);
-                own.into_iter().chain(asks_otherwise.then(RequiredRight::to_ask_drivers)).collect()
+                let own = own.into_iter().chain(self.need_for_api_secret(update.id));
+                own.chain(asks_otherwise.then(RequiredRight::to_ask_drivers)).collect()
             }
             SecretAction::Rotate(class, all) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.id))
@@ -122,6 +123,7 @@ impl State {
         let mut needs: Vec<_> = objects
             .iter()
             .filter_map(|one| self.need_on_value(Verb::Write, class, one.id))
+            .chain(objects.iter().filter_map(|one| self.need_for_api_secret(one.id)))
             .collect();
         let templates: BTreeSet<_> =
             objects.iter().filter(|one| one.is_template).map(|one| one.id).collect();

@@ -91,7 +91,7 @@ impl Values {
         }
     }
 
-    fn get(&self, id: ObjectId) -> Result<&Arc<Versioned>, Refusal> {
+    pub(super) fn get(&self, id: ObjectId) -> Result<&Arc<Versioned>, Refusal> {
         self.table.get(id).ok_or_else(|| not_found(self.class, id))
     }
 
@@ -176,6 +176,7 @@ impl State {
             let name = object.name.clone();
             return Err(Refusal::InUse { kind: class.into(), name, services });
         }
+        self.refuse_api_secret(&object)?;
         stamp.event(class.into(), EventAction::Remove, id, object.name.shared());
         self.values_mut(class).remove(id);
         self.drivers.remove(&id);

@@ -213,6 +213,7 @@ pub struct Report {
     pub warnings: Vec<Warning>,
     /// The latest version of the autolock setting that the manager has applied to its disk.
     pub lock_version: u32,
+    pub api: Option<v1::ApiListener>,
 }
 
 /// The leader's view of a follower.
@@ -242,6 +243,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         followers: followers.collect::<BTreeMap<_, _>>(),
         warnings: warnings.collect(),
         lock_version: answer.lock_version,
+        api: answer.api,
     })
 }
 

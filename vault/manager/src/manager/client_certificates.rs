@@ -29,15 +29,26 @@ struct ClientsState {
     others: VecDeque<KeyDigest>,
     without_purpose: VecDeque<(Holder, Instant)>,
     trouble: Option<String>,
-    port: Option<ApiPort>,
+    status: PortStatus,
     custom_issuer: Option<String>,
 }
 
-/// The address and names of the `--api-addr` listener.
+/// The result of applying the API port's settings on this node.
+#[derive(Clone, Debug, Default)]
+pub struct PortStatus {
+    /// The `State::api_revision` that was applied.
+    pub revision: u64,
+    pub port: Option<ApiPort>,
+    pub listen_problem: Option<String>,
+    /// The error from loading the certificate and key from secrets, if any.
+    pub pair_problem: Option<String>,
+}
+
+/// The address and names of the API port.
 #[derive(Clone, Debug)]
 pub struct ApiPort {
     pub addr: SocketAddr,
-    /// The values of `--api-name`.
+    /// The values of `--api-name`: this daemon's, then the cluster's.
     pub names: Vec<String>,
 }
 
@@ -70,23 +81,26 @@ fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bo
 }
 
 impl Clients {
-    /// Records where this daemon serves the API.
-    pub fn set_api_port(&self, port: ApiPort) {
-        self.0.lock().port = Some(port);
+    pub fn set_port_status(&self, status: PortStatus) {
+        self.0.lock().status = status;
+    }
+
+    pub fn port_status(&self) -> PortStatus {
+        self.0.lock().status.clone()
     }
 
     /// Returns where this daemon serves the API, if it does.
     pub fn port(&self) -> Option<ApiPort> {
-        self.0.lock().port.clone()
+        self.0.lock().status.port.clone()
     }
 
-    /// Records the last PEM certificate in the `--tls-cert` chain. A Docker client that trusts this
+    /// Records the last PEM certificate in an operator's chain. A Docker client that trusts this
     /// certificate will trust this manager.
     pub fn set_custom_issuer(&self, pem: Option<String>) {
         self.0.lock().custom_issuer = pem;
     }
 
-    /// Returns the last certificate in `--tls-cert`, if any.
+    /// Returns the last certificate in an operator's chain, if any.
     pub fn custom_issuer(&self) -> Option<String> {
         self.0.lock().custom_issuer.clone()
     }
@@ -141,7 +155,12 @@ impl Clients {
         let shown = |(holder, _): &(Holder, Instant)| {
             format!("{} (serial number {})", holder.name(), holder.serial_text()).trim().to_owned()
         };
-        ApiFacts { without_purpose: lately.map(shown).collect(), trouble: known.trouble.clone() }
+        ApiFacts {
+            without_purpose: lately.map(shown).collect(),
+            trouble: known.trouble.clone(),
+            listen_problem: known.status.listen_problem.clone(),
+            pair_problem: known.status.pair_problem.clone(),
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Encoding of the cluster settings.
 
+use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames, ApiSettings};
 use coffer_core::cluster::settings::{Settings, SettingsChange};
+use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_proto::stored;
 
@@ -9,16 +11,21 @@ use super::CodecError;
 /// Encodes the settings. Returns `None` for the defaults, so that the field is omitted from the
 /// cluster record.
 pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
+    let ApiSettings { addr, names, certificate } = settings.api.clone();
+    let api = ApiChange { addr: Some(addr), names: Some(names), certificate: Some(certificate) };
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,
         labels: settings.labels.as_map().clone(),
         force_rotate: settings.force_rotate,
+        api: api_to(&api).filter(|_| settings.api != ApiSettings::default()),
     })
 }
 
 pub(super) fn settings_from(stored: stored::Settings) -> Result<Settings, CodecError> {
-    let stored::Settings { task_history, labels, force_rotate } = stored;
-    Ok(Settings { task_history, labels: Labels::parse(labels)?, force_rotate })
+    let stored::Settings { task_history, labels, force_rotate, api: change } = stored;
+    let mut api = ApiSettings::default();
+    api.apply(api_from(&change.unwrap_or_default())?);
+    Ok(Settings { task_history, labels: Labels::parse(labels)?, force_rotate, api })
 }
 
 pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
@@ -28,11 +35,41 @@ pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
         cert_expiry_secs: change.cert_expiry_secs,
         labels: change.labels.as_ref().map(labels),
         force_rotate: change.force_rotate,
+        api: api_to(&change.api),
     }
 }
 
 pub(super) fn change_from(stored: stored::ChangeSettings) -> Result<SettingsChange, CodecError> {
-    let stored::ChangeSettings { task_history, cert_expiry_secs, labels, force_rotate } = stored;
+    let stored::ChangeSettings { task_history, cert_expiry_secs, labels, force_rotate, api } =
+        stored;
     let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-    Ok(SettingsChange { task_history, cert_expiry_secs, labels, force_rotate })
+    let api = api_from(&api.unwrap_or_default())?;
+    Ok(SettingsChange { task_history, cert_expiry_secs, labels, force_rotate, api })
+}
+
+fn api_to(change: &ApiChange) -> Option<stored::ChangeApiPort> {
+    let secrets = change.certificate.and_then(ApiCertificate::secrets);
+    (*change != ApiChange::default()).then(|| stored::ChangeApiPort {
+        addr: change.addr.map(|addr| addr.to_string()),
+        sets_names: change.names.is_some(),
+        names: change.names.iter().flat_map(ApiNames::as_slice).cloned().collect(),
+        sets_secrets: change.certificate.is_some(),
+        secrets: secrets.iter().flatten().map(ToString::to_string).collect(),
+    })
+}
+
+fn api_from(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
+    let invalid = |_| CodecError::Range { field: "api" };
+    let certificate = match stored.secrets.as_slice() {
+        [] => ApiCertificate::Issued,
+        [chain, key] => {
+            ApiCertificate::Secrets { chain: ObjectId::parse(chain)?, key: ObjectId::parse(key)? }
+        }
+        _ => return Err(CodecError::Range { field: "api.secrets" }),
+    };
+    Ok(ApiChange {
+        addr: stored.addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?,
+        names: stored.sets_names.then_some(ApiNames::parse(&stored.names).map_err(invalid)?),
+        certificate: stored.sets_secrets.then_some(certificate),
+    })
 }

@@ -4,11 +4,12 @@ use coffer_core::health::own_warnings;
 use coffer_manager::Manager;
 use coffer_proto::v1;
 
+use crate::api::operator::api_port::own_listener;
 use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
-    let ClusterHealth { standing, facts, .. } = ClusterHealth::of(manager);
+    let ClusterHealth { view, standing, facts, .. } = ClusterHealth::of(manager);
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
     let followers = standing.members.iter().filter(|_| standing.is_leader);
@@ -25,5 +26,6 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: manager.locking().followed_version(),
+        api: Some(own_listener(manager, &view.state)),
     }
 }

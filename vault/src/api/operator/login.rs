@@ -21,6 +21,7 @@ use ring::hmac;
 use tonic::Status;
 use zeroize::Zeroizing;
 
+use super::api_port::client_ca;
 use super::subjects::{invalid, issuer_name_from, name_from};
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
@@ -63,12 +64,10 @@ pub(super) async fn log_in(
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
     let port = manager.meters().clients.port();
-    let root = view.state.cluster().and_then(|cluster| cluster.api_root.as_ref());
-    let root = root.map(|root| root.certificate.clone());
     Ok(v1::LoginResponse {
         identity: rights.identity().map_or_else(String::new, |one| one.name.to_string()),
         session_until: rights.session().map_or(0, |session| nanos(session.until)),
-        docker_ca: manager.meters().clients.custom_issuer().or(root).unwrap_or_default(),
+        docker_ca: client_ca(manager, &view.state),
         other_addrs: port
             .map_or_else(Vec::new, |port| others(&view.state, manager, port.addr.port())),
     })
@@ -126,7 +125,7 @@ pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result
     }
     let port = manager.meters().clients.port().ok_or_else(|| {
         Status::failed_precondition(
-            "logins from other machines are disabled on this manager. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or pass --api-addr to cofferd) and run 'systemctl restart coffer', which also restarts this node's tasks. Then try again",
+            "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer swarm update --api-addr 0.0.0.0:2376",
         )
     })?;
     let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, RequiredRight, Verb};
+use coffer_core::cluster::api_port::ApiChange;
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
@@ -11,20 +12,21 @@ use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{Locked, Manager, UnlockKeys};
 use coffer_proto::v1::swarm_server::Swarm;
 use coffer_proto::v1::{
-    ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
-    InitRequest, InitResponse, InspectSwarmRequest, InspectSwarmResponse, JoinRequest,
-    JoinResponse, JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest,
-    KeyStatusResponse, LeaveRequest, LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState,
-    RotateKeysRequest, RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse,
-    SwarmSettings, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
-    UpdateSwarmRequest, UpdateSwarmResponse,
+    ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, ApiPortRequest, ApiPortResponse,
+    ApiPortSecrets, AwaitLockRequest, AwaitLockResponse, InitRequest, InitResponse,
+    InspectSwarmRequest, InspectSwarmResponse, JoinRequest, JoinResponse, JoinTokensRequest,
+    JoinTokensResponse, KeyStatus, KeyStatusRequest, KeyStatusResponse, LeaveRequest,
+    LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState, RotateKeysRequest,
+    RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse, SwarmSettings,
+    UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse, UpdateSwarmRequest,
+    UpdateSwarmResponse,
 };
 use coffer_raft::{Freshness, View};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::{nodes, status};
+use super::{api_port, nodes, status};
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
@@ -36,7 +38,7 @@ const MANAGER_WITHHELD: &str =
     "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
 const JOIN_CANCELED: &str =
     "the join was canceled, because this node left the cluster or was demoted";
-const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --autolock, --cert-expiry and --task-history-limit, and change them afterward with 'swarm update'";
+const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --api-addr, --autolock, --cert-expiry and --task-history-limit, and change them afterward with 'swarm update'";
 
 impl Daemon {
     /// Validates a request to enable the volume driver, before any change is made.
@@ -71,7 +73,7 @@ impl Swarm for Daemon {
         let is_owner = convert::is_owner(&request);
         let mut request = request.into_inner();
         let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
-        let settings = parse_settings(request.settings.take())?;
+        let settings = parse_first_settings(request.settings.take(), is_owner)?;
         let InitRequest {
             advertise_addr, force_new_cluster, autolock, listen_addr, dry_run, ..
         } = request;
@@ -246,7 +248,11 @@ impl Swarm for Daemon {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
         let UpdateSwarmRequest { autolock, settings, dry_run } = request.into_inner();
-        let settings = parse_settings(settings)?;
+        let (mut settings, secrets) = parse_settings(settings)?;
+        if let Some(secrets) = secrets {
+            settings.api.certificate =
+                Some(api_port::parse_certificate(&manager, &context, &secrets).await?);
+        }
         if autolock.is_none() && settings.is_empty() {
             return Err(Status::invalid_argument("no changes were specified"));
         }
@@ -274,6 +280,14 @@ impl Swarm for Daemon {
             pending_key: locked.as_ref().map(pending_key),
             index,
         }))
+    }
+
+    async fn api_port(
+        &self,
+        request: Request<ApiPortRequest>,
+    ) -> Result<Response<ApiPortResponse>, Status> {
+        let (manager, context) = (self.manager()?, convert::request_context(&request, &[])?);
+        Ok(Response::new(Box::pin(api_port::describe(&manager, &context)).await?))
     }
 
     async fn unlock_key(
@@ -384,12 +398,32 @@ pub(super) fn pending_key(pending: &Locked) -> PendingUnlockKey {
     PendingUnlockKey { key: pending.key.to_text().to_string(), version: pending.version }
 }
 
-fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Status> {
-    let SwarmSettings { task_history_limit, cert_expiry_secs, labels, force_rotate } =
+/// Parses the settings. The API port's secrets are returned separately, to be looked up.
+fn parse_settings(
+    settings: Option<SwarmSettings>,
+) -> Result<(SettingsChange, Option<ApiPortSecrets>), Status> {
+    let SwarmSettings { task_history_limit, cert_expiry_secs, labels, force_rotate, api } =
         settings.unwrap_or_default();
-    let labels = labels.map(|labels| labels.labels);
-    SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
-        .map_err(|error| Status::invalid_argument(error.to_string()))
+    let (labels, api) = (labels.map(|labels| labels.labels), api.unwrap_or_default());
+    let change = SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok((SettingsChange { api: api_port::parse_change(&api)?, ..change }, api.secrets))
+}
+
+/// Parses the settings of a new cluster.
+fn parse_first_settings(
+    settings: Option<SwarmSettings>,
+    is_owner: bool,
+) -> Result<SettingsChange, Status> {
+    match parse_settings(settings)? {
+        (_, Some(_)) => Err(Status::invalid_argument(
+            "a new swarm has no secrets: set --api-cert afterward with 'swarm update'",
+        )),
+        (change, None) if change.api != ApiChange::default() && !is_owner => {
+            Err(Status::permission_denied("only root may set up the API port. Retry as root"))
+        }
+        (change, None) => Ok(change),
+    }
 }
 
 fn remains_of(prospect: ForcePreview) -> RecoverableState {

@@ -1,5 +1,5 @@
-//! The server certificate for `--api-addr`. It is issued by the cluster's API root, and its key
-//! never leaves memory. Docker's clients get the `--tls-cert` certificate instead, if it is set.
+//! The API port's server certificate. It is issued by the cluster's API root, and its key never
+//! leaves memory. Clients other than `coffer` get an operator's certificate instead, if one is set.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use coffer_core::cluster::Cluster;
 use coffer_manager::{AccessError, Manager};
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
-use coffer_pki::login::{LIFETIME_SECS, SERVER_NAME};
+use coffer_pki::client::ClientCertificate;
+use coffer_pki::login::{LIFETIME_SECS, SERVER_NAME, certificate_pem};
 use coffer_pki::pem::pem_to_der;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
@@ -36,13 +37,23 @@ impl Certificates {
         Self { daemon, custom: Mutex::default(), own: Mutex::default() }
     }
 
-    /// Sets the certificate presented to Docker's clients.
-    pub(super) fn set_custom(&self, pair: Arc<CertifiedKey>) {
-        *self.custom.lock() = Some(pair);
+    /// Sets or clears the operator's certificate.
+    pub(super) fn set_custom(&self, pair: Option<Arc<CertifiedKey>>) {
+        let mut custom = self.custom.lock();
+        if custom.as_ref().map(Arc::as_ptr) == pair.as_ref().map(Arc::as_ptr) {
+            return;
+        }
+        let clients = &self.daemon.meters().clients;
+        let chain = pair.as_ref().map_or(&[][..], |pair| &pair.cert);
+        if let Some(own) = chain.first().and_then(|own| ClientCertificate::read(own)) {
+            clients.record_own_key(own.key);
+        }
+        clients.set_custom_issuer(chain.last().map(|last| certificate_pem(last)));
+        *custom = pair;
     }
 
     /// Returns the cluster-issued certificate. There is none on a worker, on a locked manager, or
-    /// before the first invitation.
+    /// before the API root has been created.
     fn own(&self) -> Option<Arc<CertifiedKey>> {
         let manager = self.daemon.manager().ok()?;
         let view = manager.consensus().view();
@@ -73,7 +84,7 @@ fn issue(
 ) -> Option<Arc<CertifiedKey>> {
     let issued = manager.api_certificate(cluster, names);
     let said = |error: &AccessError| {
-        tracing::error!(error = chain(error), "cannot issue the certificate for --api-addr");
+        tracing::error!(error = chain(error), "cannot issue the certificate for the API port");
     };
     let (key, own) = issued.inspect_err(said).ok()?;
     let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();

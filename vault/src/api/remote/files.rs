@@ -160,11 +160,6 @@ impl Files {
     pub(super) fn pair(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.pair)
     }
-
-    /// Returns this manager's parsed server certificate.
-    pub(super) fn own(&self) -> Option<ClientCertificate> {
-        self.pair.cert.first().and_then(|own| ClientCertificate::read(own))
-    }
 }
 
 #[cfg(test)]

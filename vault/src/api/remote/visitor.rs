@@ -1,4 +1,4 @@
-//! Identifies the peer of an `--api-addr` connection, and decides how long it may stay connected.
+//! Identifies the peer of an API port connection, and decides how long it may stay connected.
 //! Permissions are checked separately on each call.
 
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,7 @@
 //! Tests the encoding of cluster settings, backups, autolock, revocations, pending actions and peer
 //! keys.
 
+use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames};
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::seat::{Demotion, SeatChange};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
@@ -9,13 +10,30 @@ use super::*;
 
 pub(super) fn settings() -> SettingsChange {
     let (task_history, cert_expiry_secs) = (Some(0), Some(7_200));
-    SettingsChange { task_history, cert_expiry_secs, labels: Some(labels()), force_rotate: Some(3) }
+    SettingsChange {
+        task_history,
+        cert_expiry_secs,
+        labels: Some(labels()),
+        force_rotate: Some(3),
+        api: ApiChange::default(),
+    }
+}
+
+pub(super) fn api_settings() -> SettingsChange {
+    let [chain, key] = [1, 2].map(|byte| ObjectId::from_entropy([byte; _]));
+    let api = ApiChange {
+        addr: Some(ApiAddr::Advertised(2376)),
+        names: ApiNames::parse(&["vault.example".into()]).ok(),
+        certificate: Some(ApiCertificate::Secrets { chain, key }),
+    };
+    SettingsChange { api, ..SettingsChange::default() }
 }
 
 #[test]
 fn cluster_settings_round_trip() {
     let mut cluster = create_cluster().cluster;
     cluster.configure(settings());
+    cluster.configure(api_settings());
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
 }
 

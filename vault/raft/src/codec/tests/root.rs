@@ -50,6 +50,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         steps.into_iter().map(|(name, step)| (name, Action::Cluster(ClusterAction::Root(step))));
     let others = [
         ("configure", Action::Cluster(ClusterAction::Configure(cluster::settings()))),
+        ("configure-api-port", Action::Cluster(ClusterAction::Configure(cluster::api_settings()))),
         ("reseal-root", Action::Keys(KeysAction::Reseal(vec![resealed]))),
         ("renew-node-root", Action::Node(NodeAction::Renew(node, renewed, None))),
     ];

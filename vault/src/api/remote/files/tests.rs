@@ -38,7 +38,11 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
     assert!(found.present.is_some() && found.trouble.is_none());
     let mut look = || {
         let found = files.reload_if_changed(now_secs).expect("a file has changed");
-        (found.present.is_some(), found.trouble.is_none(), files.own().unwrap().key)
+        (
+            found.present.is_some(),
+            found.trouble.is_none(),
+            ClientCertificate::read(&files.pair().cert[0]).unwrap().key,
+        )
     };
     // A certificate without its key is not used, and does not lock clients out.
     put(&folder, "cert", &new.chain);

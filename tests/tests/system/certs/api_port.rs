@@ -1,0 +1,186 @@
+//! Tests the API port as a cluster setting, and what it serves to clients without a certificate.
+
+use std::fs;
+use std::io::{ErrorKind, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
+use coffer_tests::http::http_get;
+use coffer_tests::node::clean;
+use coffer_tests::{Node, Run, cluster, skipped, wait_until};
+
+use crate::access::people::{Person, api_addr, as_root, has_ssh, refused, words};
+
+const NAME: &str = "vault.example";
+
+fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
+    if clean(Path::new("curl")).arg("--version").output().is_err() {
+        skipped("needs curl");
+        return None;
+    }
+    cluster::nodes()
+}
+
+/// Runs curl, which trusts only `ca` and reaches the node's API port as `https://vault.example`.
+fn curl(node: &Node, ca: &str, args: &str) -> Run {
+    let ca_file = node.scratch().path("api-ca.pem");
+    fs::write(&ca_file, ca).unwrap();
+    let mut curl = clean(Path::new("curl"));
+    curl.args(["-sS", "--noproxy", "*", "--connect-to", &format!("{NAME}:443:{}", api_addr(node))]);
+    Run::of(curl.arg("--cacert").arg(ca_file).args(words(args)), b"")
+}
+
+/// Returns whether the node serves a certificate from `ca`, and refuses an anonymous API call.
+fn serves(node: &Node, ca: &str) -> bool {
+    curl(node, ca, &format!("-i https://{NAME}/secrets")).stdout.starts_with("HTTP/1.1 401")
+}
+
+fn is_open(node: &Node) -> bool {
+    TcpStream::connect(api_addr(node)).is_ok()
+}
+
+fn warns(node: &Node, text: &str) -> bool {
+    cluster::status(node).is_some_and(|status| status.to_string().contains(text))
+}
+
+/// Returns a self-signed certificate and its key.
+fn pair() -> (String, String) {
+    let pair = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
+    (pair.cert.pem(), pair.signing_key.serialize_pem())
+}
+
+#[test]
+fn every_manager_follows_the_api_port_setting() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let [first, second, third] = &nodes;
+    let _daemons = (cluster::form(&nodes[..2]), third.start());
+    let worker = cluster::add_worker(third, first);
+    first.service("web", &[], "echo started; exec sleep 1000");
+    first.logs_with("web", "started");
+    let tasks = as_root(first, "service ps -q web");
+    assert!(!nodes.iter().any(is_open));
+    refused(first.coffer(&words("swarm api --ca")), "coffer swarm update --api-addr");
+    refused(first.coffer(&words("access invite alice")), "coffer swarm update --api-addr");
+
+    let other_program = TcpListener::bind(api_addr(second)).unwrap();
+    let problem = format!("cannot listen on {}", api_addr(second));
+    let update = first.coffer(&["swarm", "update", "--api-addr", "2376", "--api-name", NAME]);
+    assert!(update.stdout.contains(&api_addr(first)), "{update:?}");
+    refused(update, &problem);
+    let ca = as_root(first, "swarm api --ca");
+    assert!(serves(first, &ca));
+    wait_until("both managers warn", || warns(first, &problem) && warns(second, &problem));
+    drop(other_program);
+    wait_until("the port is bound", || serves(second, &ca) && !warns(first, &problem));
+
+    assert!(!is_open(third));
+    as_root(first, &format!("node promote {worker}"));
+    wait_until("the new manager listens", || serves(third, &ca));
+    cluster::demote(first, &worker);
+    wait_until("the demoted manager stops listening", || !is_open(third));
+
+    let moved = api_addr(first).replace(":2376", ":2375");
+    assert!(as_root(second, "swarm update --api-addr 2375").contains(&moved));
+    assert!(TcpStream::connect(&moved).is_ok() && !nodes.iter().any(is_open));
+    as_root(second, "swarm update --api-addr none");
+    assert!(TcpStream::connect(&moved).is_err());
+    assert_eq!(as_root(first, "service ps -q web"), tasks);
+}
+
+#[test]
+fn api_port_opens_after_init_and_after_unlocking() {
+    let Some([node]) = nodes() else { return };
+    let daemon = node.start();
+    as_root(&node, &format!("swarm init --autolock --api-addr 2376 --api-name {NAME}"));
+    let (ca, key) = (as_root(&node, "swarm api --ca"), as_root(&node, "swarm unlock-key -q"));
+    assert!(serves(&node, &ca));
+    daemon.stop();
+    let _daemon = node.start();
+    assert!(!is_open(&node));
+    node.coffer_reading(&words("swarm unlock"), key.as_bytes()).succeeded();
+    wait_until("the unlocked manager listens", || serves(&node, &ca));
+    as_root(&node, "swarm update --api-name none");
+    assert!(is_open(&node) && !serves(&node, &ca));
+}
+
+#[test]
+fn operators_certificate_is_reloaded_when_rotated() {
+    let Some([node]) = nodes() else { return };
+    let daemon = node.start_cluster();
+    let ((old, old_key), (new, new_key)) = (pair(), pair());
+    for (name, value) in [("cert", &old), ("key", &old_key), ("other", &new_key)] {
+        node.secret(name, value.as_bytes());
+    }
+    let update = |flags| node.coffer(&words(&format!("swarm update --api-addr 2376 {flags}")));
+    refused(update("--api-cert cert --api-key other"), "does not match");
+    refused(update("--api-cert cert"), "PEM key");
+    refused(update("--api-cert missing"), "not found");
+    assert!(!is_open(&node));
+    update("--api-cert cert --api-key key").assert_ok();
+    assert_eq!(as_root(&node, "swarm api --ca"), old.trim());
+    assert!(serves(&node, &old));
+    refused(node.coffer(&words("secret rm key")), "in use by the API port");
+
+    let rotate = |name, value: &str| {
+        node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).succeeded();
+    };
+    rotate("cert", &new);
+    wait_until("status warns", || warns(&node, "does not match"));
+    assert!(serves(&node, &old));
+    daemon.stop();
+    let _daemon = node.start();
+    wait_until("the old pair is served after a restart", || serves(&node, &old));
+    rotate("key", &new_key);
+    assert!(serves(&node, &new) && !serves(&node, &old) && !warns(&node, "does not match"));
+
+    update("--api-cert none --api-name vault.example").assert_ok();
+    assert!(serves(&node, &as_root(&node, "swarm api --ca")) && !serves(&node, &new));
+    node.coffer(&words("secret rm key")).succeeded();
+}
+
+#[test]
+fn only_admins_can_change_the_api_port() {
+    let Some([node]) = has_ssh().then(nodes).flatten() else { return };
+    let _daemon = node.start_cluster();
+    let both = || <[String; 2]>::from(pair()).concat().into_bytes();
+    node.secret("tls", &both());
+    as_root(&node, "swarm update --api-addr 2376 --api-cert tls");
+    let admin = Person::new("alice").invited(&node, "--role admin --names * --yes");
+    let developer = Person::new("bob").invited(&node, "--role developer --names tls");
+    admin.coffer_reading("secret rotate tls -", &both()).succeeded();
+    refused(developer.coffer_reading("secret rotate tls -", &both()), "API port's certificate");
+    refused(developer.coffer("secret rollback tls"), "API port's certificate");
+    refused(developer.coffer("swarm update --api-addr none"), "may");
+    // The connection outlives the port for long enough to deliver the result.
+    assert!(admin.coffer("swarm update --api-addr none").assert_ok().contains("off"));
+    assert!(!is_open(&node));
+}
+
+#[test]
+fn anonymous_clients_are_limited_in_size_and_number() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
+    let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
+    let status = |args: String| curl(&node, &ca, &format!("-i https://{NAME}/ {args}")).stdout;
+    assert!(status(format!("-d {}", "x".repeat(64 << 10))).contains("HTTP/1.1 401"));
+    assert!(status(format!("-d x{}", "x".repeat(64 << 10))).contains("HTTP/1.1 413"));
+    assert!(!status(format!("-H X:{}", "x".repeat(64 << 10))).contains("HTTP/1.1 401"));
+    assert_eq!(http_get(&addr, "/_ping").status, 400);
+
+    // Each of these has started a request. One address gets 256 slots, so the oldest are closed.
+    let start_request = |_| {
+        let mut stream = TcpStream::connect(&addr).unwrap();
+        stream.write_all(b"GET /").unwrap();
+        stream.set_nonblocking(true).unwrap();
+        stream
+    };
+    let stalled: Vec<_> = (0..300).map(start_request).collect();
+    let is_waiting = |stream: &&TcpStream| {
+        stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    };
+    let waiting = || stalled.iter().filter(is_waiting).count();
+    wait_until("the excess connections are closed", || waiting() <= 256);
+    assert!(serves(&node, &ca));
+    assert!(waiting() > 0, "the connections timed out instead of being evicted");
+}

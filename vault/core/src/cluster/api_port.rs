@@ -1,0 +1,168 @@
+//! The settings of the API port, on which every manager serves other machines.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use coffer_pki::workload::Name;
+
+use crate::id::ObjectId;
+
+/// The maximum number of names, all of which go into each manager's certificate.
+const NAMES_MAX: usize = 32;
+
+/// The API port's settings. By default, the port is off.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiSettings {
+    pub addr: ApiAddr,
+    pub names: ApiNames,
+    pub certificate: ApiCertificate,
+}
+
+/// A partial update to the API port's settings. Unset fields keep their current values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiChange {
+    pub addr: Option<ApiAddr>,
+    pub names: Option<ApiNames>,
+    pub certificate: Option<ApiCertificate>,
+}
+
+/// The address that managers listen on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ApiAddr {
+    #[default]
+    Off,
+    /// A port on the IP address that each manager advertises to other nodes.
+    Advertised(u16),
+    Fixed(SocketAddr),
+}
+
+/// The host names and addresses that clients use, other than each manager's own address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiNames(Vec<String>);
+
+/// The certificate that is presented to clients other than `coffer`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ApiCertificate {
+    /// Each manager issues its own from the API root.
+    #[default]
+    Issued,
+    /// An operator's PEM chain and key, which may be in the same secret.
+    Secrets { chain: ObjectId, key: ObjectId },
+}
+
+/// An error for an invalid setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ApiSettingsError {
+    #[error("invalid --api-addr: expected IP:PORT, PORT or none, such as 0.0.0.0:2376")]
+    Addr,
+    #[error("invalid --api-name: expected a host name or an IP address, without a port or '*'")]
+    Name,
+    #[error("the API port can have at most {NAMES_MAX} names")]
+    TooManyNames,
+}
+
+impl ApiSettings {
+    /// Applies the settings that are present in `change`.
+    pub fn apply(&mut self, change: ApiChange) {
+        self.addr = change.addr.unwrap_or(self.addr);
+        self.certificate = change.certificate.unwrap_or(self.certificate);
+        if let Some(names) = change.names {
+            self.names = names;
+        }
+    }
+}
+
+impl ApiAddr {
+    /// Parses `IP:PORT`, `PORT` or `none`.
+    pub fn parse(text: &str) -> Result<Self, ApiSettingsError> {
+        if text == "none" {
+            return Ok(Self::Off);
+        }
+        let addr = text.parse().map(Self::Advertised).or_else(|_| text.parse().map(Self::Fixed));
+        addr.ok().filter(|addr| addr.port() != Some(0)).ok_or(ApiSettingsError::Addr)
+    }
+
+    pub fn port(self) -> Option<u16> {
+        match self {
+            Self::Off => None,
+            Self::Advertised(port) => Some(port),
+            Self::Fixed(addr) => Some(addr.port()),
+        }
+    }
+
+    /// Returns the address to listen on for the manager that advertises `node_addr`.
+    pub fn resolve(self, node_addr: &str) -> Option<SocketAddr> {
+        match self {
+            Self::Off => None,
+            Self::Advertised(port) => {
+                Some((node_addr.parse::<SocketAddr>().ok()?.ip(), port).into())
+            }
+            Self::Fixed(addr) => Some(addr),
+        }
+    }
+}
+
+impl fmt::Display for ApiAddr {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Off => out.write_str("none"),
+            Self::Advertised(port) => port.fmt(out),
+            Self::Fixed(addr) => addr.fmt(out),
+        }
+    }
+}
+
+impl ApiNames {
+    /// Validates and normalizes the names, keeping their order.
+    pub fn parse(names: &[String]) -> Result<Self, ApiSettingsError> {
+        if names.len() > NAMES_MAX {
+            return Err(ApiSettingsError::TooManyNames);
+        }
+        let parse = |text: &String| {
+            let name = Name::parse(text).ok().filter(|_| !text.contains('*'));
+            name.map(|name| name.to_string()).ok_or(ApiSettingsError::Name)
+        };
+        names.iter().map(parse).collect::<Result<_, _>>().map(Self)
+    }
+
+    pub fn as_slice(&self) -> &[String] {
+        &self.0
+    }
+}
+
+impl ApiCertificate {
+    /// Returns the secrets with the chain and the key, in that order.
+    pub fn secrets(self) -> Option<[ObjectId; 2]> {
+        match self {
+            Self::Issued => None,
+            Self::Secrets { chain, key } => Some([chain, key]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_port_uses_the_advertised_address() {
+        for (text, expected) in
+            [("none", None), ("2376", Some("10.0.0.1:2376")), ("[::]:443", Some("[::]:443"))]
+        {
+            let addr = ApiAddr::parse(text).unwrap();
+            let resolved = addr.resolve("10.0.0.1:2377").map(|addr| addr.to_string());
+            assert_eq!((addr.to_string().as_str(), resolved.as_deref()), (text, expected));
+        }
+    }
+
+    #[test]
+    fn invalid_addresses_and_names_are_rejected() {
+        for text in ["", "0", "0.0.0.0:0", "10.0.0.1", "host:2376", "65536"] {
+            assert_eq!(ApiAddr::parse(text), Err(ApiSettingsError::Addr), "{text}");
+        }
+        for text in ["", "*.example.com", "example.com:443"] {
+            assert_eq!(ApiNames::parse(&[text.into()]), Err(ApiSettingsError::Name), "{text}");
+        }
+        assert_eq!(ApiNames::parse(&vec!["a".into(); 33]), Err(ApiSettingsError::TooManyNames));
+    }
+}

@@ -1,0 +1,122 @@
+//! Parses changes to the API port's settings, and reports how each manager has applied them.
+
+use std::time::Duration;
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames};
+use coffer_core::secret::Class;
+use coffer_core::state::State;
+use coffer_manager::reports::PeerReport;
+use coffer_manager::{Manager, RequestContext};
+use coffer_proto::v1;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::subjects::invalid;
+use crate::api::convert::HIDDEN;
+use crate::api::remote::secret_pair;
+
+/// How long to wait for the managers to apply the newest settings.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Parses the address and the names. The certificate is left to `parse_certificate`.
+pub(super) fn parse_change(change: &v1::ApiPortChange) -> Result<ApiChange, Status> {
+    let addr = change.addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?;
+    let names = change.sets_names.then(|| ApiNames::parse(&change.names));
+    Ok(ApiChange { addr, names: names.transpose().map_err(invalid)?, certificate: None })
+}
+
+/// Looks up the secrets, and checks that they hold a certificate and its key.
+pub(super) async fn parse_certificate(
+    manager: &Manager,
+    context: &RequestContext,
+    secrets: &v1::ApiPortSecrets,
+) -> Result<ApiCertificate, Status> {
+    if secrets.chain.is_empty() && secrets.key.is_empty() {
+        return Ok(ApiCertificate::Issued);
+    }
+    let state = manager.read().await?.state;
+    let rights = manager.rights(&state, context);
+    let find = |name| {
+        let secret = rights.find_value(&state, Class::Secret, name);
+        secret.map(|secret| secret.id).map_err(coffer_manager::CallError::from)
+    };
+    let (chain, key) = (find(&secrets.chain)?, find(&secrets.key)?);
+    secret_pair::current(manager, &state, [chain, key]).map_err(invalid)?;
+    Ok(ApiCertificate::Secrets { chain, key })
+}
+
+/// Returns the settings and each manager's listener, once the managers have caught up.
+pub(super) async fn describe(
+    manager: &Manager,
+    context: &RequestContext,
+) -> Result<v1::ApiPortResponse, Status> {
+    let revision = manager.read().await?.state.api_revision();
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    let is_behind = |listener: &v1::ApiListener| listener.revision < revision;
+    let mut managers = listeners(manager).await;
+    while managers.iter().filter_map(|one| one.listener.as_ref()).any(is_behind)
+        && Instant::now() < deadline
+    {
+        sleep(POLL_INTERVAL).await;
+        managers = listeners(manager).await;
+    }
+    for one in &mut managers {
+        one.listener.take_if(|listener| is_behind(listener));
+    }
+    let state = manager.read().await?.state;
+    let api = state.cluster().map(|cluster| cluster.settings.api.clone()).unwrap_or_default();
+    Ok(v1::ApiPortResponse {
+        addr: api.addr.to_string(),
+        names: api.names.as_slice().to_vec(),
+        secrets: secret_names(&state, &manager.rights(&state, context), api.certificate),
+        ca: client_ca(manager, &state),
+        managers,
+    })
+}
+
+/// Returns the PEM certificate that clients other than `coffer` must trust, or an empty string.
+pub(super) fn client_ca(manager: &Manager, state: &State) -> String {
+    let root = || Some(state.cluster()?.api_root.as_ref()?.certificate.clone());
+    manager.meters().clients.custom_issuer().or_else(root).unwrap_or_default()
+}
+
+fn secret_names(
+    state: &State,
+    rights: &Rights,
+    certificate: ApiCertificate,
+) -> Option<v1::ApiPortSecrets> {
+    let [chain, key] = certificate.secrets()?.map(|id| {
+        let name = state.secrets().get(id).map(|secret| secret.name.to_string());
+        name.filter(|name| rights.may(Verb::See, Kind::Secret, name))
+            .unwrap_or_else(|| HIDDEN.into())
+    });
+    Some(v1::ApiPortSecrets { chain, key })
+}
+
+async fn listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
+    let reports = manager.reports().ask(manager).await;
+    let state = manager.consensus().view().state;
+    let managers = state.managers().map(|node| v1::ApiPortManager {
+        node_id: node.id.to_string(),
+        hostname: node.hostname.clone(),
+        listener: match reports.get(node.id.as_str()) {
+            Some(PeerReport::Report(report)) => report.api.clone(),
+            Some(PeerReport::Refusal | PeerReport::Silence) => None,
+            None => (node.id == manager.node_id()).then(|| own_listener(manager, &state)),
+        },
+    });
+    managers.collect()
+}
+
+/// Returns the state of this manager's API port.
+pub(in crate::api) fn own_listener(manager: &Manager, state: &State) -> v1::ApiListener {
+    let status = manager.meters().clients.port_status();
+    let node_addr = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
+    let (addr, url) = status.port.map_or_else(Default::default, |port| {
+        (port.addr.to_string(), format!("https://{}", port.invitation_addr(node_addr)))
+    });
+    let problem = status.listen_problem.or(status.pair_problem).unwrap_or_default();
+    v1::ApiListener { revision: status.revision, addr, url, problem }
+}

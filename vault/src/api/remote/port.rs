@@ -1,0 +1,176 @@
+//! Keeps the API port's socket, names and certificate in line with the cluster's settings and this
+//! node's role. The daemon's own flags take precedence, and apply in every role.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use coffer_core::cluster::api_port::ApiSettings;
+use coffer_manager::Manager;
+use coffer_manager::client_certificates::{ApiPort, PortStatus};
+use rustls::sign::CertifiedKey;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::secret_pair::{self, PairError};
+use super::{RemoteError, TlsFiles};
+use crate::node::Daemon;
+
+/// The daemon's flags for the API port.
+pub(crate) struct HostOverride {
+    pub(crate) addr: Option<SocketAddr>,
+    /// Names in addition to the cluster's.
+    pub(crate) names: Vec<String>,
+    pub(crate) files: Option<TlsFiles>,
+}
+
+/// A listening socket.
+pub(super) struct Socket {
+    pub(super) listener: TcpListener,
+    addr: SocketAddr,
+    /// A channel that closes with the socket, which notifies its connections.
+    pub(super) open: watch::Sender<()>,
+}
+
+/// The state of the API port on this node.
+#[derive(Default)]
+pub(super) struct Port {
+    host_addr: Option<SocketAddr>,
+    host_names: Vec<String>,
+    socket: Option<Socket>,
+    /// The last usable certificate and key from the cluster's secrets.
+    pair: Option<Arc<CertifiedKey>>,
+    /// The revision of the settings at which the secrets were last read.
+    pair_revision: Option<u64>,
+    root_creation: JoinSet<()>,
+    status: PortStatus,
+}
+
+/// The settings as they apply to this node. The default applies to all but serving managers.
+#[derive(Default)]
+struct NodeSettings {
+    api: ApiSettings,
+    addr: Option<SocketAddr>,
+    revision: u64,
+    lacks_root: bool,
+}
+
+impl Socket {
+    async fn bind(addr: SocketAddr) -> io::Result<Self> {
+        let listener = TcpListener::bind(addr).await?;
+        let addr = listener.local_addr()?;
+        tracing::info!(at = %addr, "the API port is open");
+        Ok(Self { listener, addr, open: watch::Sender::new(()) })
+    }
+}
+
+impl NodeSettings {
+    fn of(manager: &Manager) -> Option<Self> {
+        manager.consensus().with_state(|state| {
+            let (cluster, node) = (state.cluster()?, state.node(manager.node_id())?);
+            Some(Self {
+                api: cluster.settings.api.clone(),
+                addr: cluster.settings.api.addr.resolve(&node.addr),
+                revision: state.api_revision(),
+                lacks_root: cluster.api_root.is_none(),
+            })
+        })
+    }
+}
+
+impl Port {
+    /// Binds the daemon's own `--api-addr`, if it has one.
+    pub(super) async fn new(
+        addr: Option<SocketAddr>,
+        names: Vec<String>,
+    ) -> Result<Self, RemoteError> {
+        let port = Self { host_names: names, ..Self::default() };
+        let Some(addr) = addr else { return Ok(port) };
+        let socket =
+            Socket::bind(addr).await.map_err(|source| RemoteError::Listen { addr, source })?;
+        Ok(Self { host_addr: Some(socket.addr), socket: Some(socket), ..port })
+    }
+
+    pub(super) fn socket(&self) -> Option<&Socket> {
+        self.socket.as_ref()
+    }
+
+    pub(super) fn pair(&self) -> Option<Arc<CertifiedKey>> {
+        self.pair.clone()
+    }
+
+    /// Applies the current settings, retrying anything that failed before.
+    pub(super) async fn refresh(&mut self, daemon: &Daemon) -> PortStatus {
+        let manager = daemon.manager().ok();
+        let settings = manager.as_deref().and_then(NodeSettings::of).unwrap_or_default();
+        self.listen(self.host_addr.or(settings.addr)).await;
+        self.load_pair(manager.as_deref(), settings.revision);
+        let names = [&self.host_names, settings.api.names.as_slice()].concat();
+        self.status.port = self.socket.as_ref().map(|socket| ApiPort { addr: socket.addr, names });
+        match manager.filter(|_| settings.lacks_root && self.socket.is_some()) {
+            Some(manager) => self.create_root(manager),
+            None => self.status.revision = settings.revision,
+        }
+        self.status.clone()
+    }
+
+    async fn listen(&mut self, wanted: Option<SocketAddr>) {
+        // Close the old socket first, because the two addresses may overlap.
+        if let Some(old) = self.socket.take_if(|socket| Some(socket.addr) != wanted) {
+            tracing::info!(at = %old.addr, "the API port is closed");
+        }
+        let previous = self.status.listen_problem.take();
+        let Some(addr) = wanted.filter(|_| self.socket.is_none()) else { return };
+        match Socket::bind(addr).await {
+            Ok(socket) => self.socket = Some(socket),
+            Err(error) => {
+                self.status.listen_problem = Some(format!("cannot listen on {addr}: {error}"));
+                if self.status.listen_problem != previous {
+                    tracing::error!(%addr, %error, "cannot open the API port; retrying");
+                }
+            }
+        }
+    }
+
+    fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {
+        if self.pair_revision.replace(revision) == Some(revision) {
+            return;
+        }
+        let previous = self.status.pair_problem.take();
+        let Some((manager, state, secrets)) = manager.and_then(|manager| {
+            let state = manager.consensus().view().state;
+            let secrets = state.cluster()?.settings.api.certificate.secrets()?;
+            Some((manager, state, secrets))
+        }) else {
+            self.pair = None;
+            return;
+        };
+        match secret_pair::current(manager, &state, secrets) {
+            Ok(pair) => self.pair = Some(pair),
+            Err(error) => {
+                // Unlike an invalid value, a failure to decrypt may be temporary.
+                self.pair_revision.take_if(|_| matches!(error, PairError::Value(_)));
+                self.pair =
+                    self.pair.take().or_else(|| secret_pair::earlier(manager, &state, secrets));
+                self.status.pair_problem = Some(error.to_string());
+                if self.status.pair_problem != previous {
+                    tracing::warn!(%error, "cannot load the API port's new certificate");
+                }
+            }
+        }
+    }
+
+    /// Creates the API root in the background, because that waits for a majority.
+    fn create_root(&mut self, manager: Arc<Manager>) {
+        self.root_creation.try_join_next();
+        if !self.root_creation.is_empty() {
+            return;
+        }
+        self.root_creation.spawn(async move {
+            if let Err(error) = manager.api_root().await {
+                tracing::debug!(%error, "cannot create the API root; retrying");
+            }
+        });
+    }
+}
