@@ -959,6 +959,9 @@ pub struct Settings {
     >,
     #[prost(uint64, tag = "3")]
     pub force_rotate: u64,
+    /// Stored as a change to the defaults.
+    #[prost(message, optional, tag = "4")]
+    pub api: ::core::option::Option<ChangeApiPort>,
 }
 /// Absent fields are left unchanged.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -971,6 +974,23 @@ pub struct ChangeSettings {
     pub labels: ::core::option::Option<Labels>,
     #[prost(uint64, optional, tag = "4")]
     pub force_rotate: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "5")]
+    pub api: ::core::option::Option<ChangeApiPort>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeApiPort {
+    /// `IP:PORT`, `PORT` or `none`.
+    #[prost(string, optional, tag = "1")]
+    pub addr: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub sets_names: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub sets_secrets: bool,
+    /// Either empty, or the IDs of the secrets with the chain and the key.
+    #[prost(string, repeated, tag = "5")]
+    pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditHeads {

@@ -1,4 +1,4 @@
-//! A minimal HTTP/1.1 client for a Docker Engine's Unix socket.
+//! A minimal HTTP/1.1 client for the Unix socket of a Docker Engine or OpenBao.
 
 use std::io;
 use std::path::Path;
@@ -10,6 +10,8 @@ use tokio::net::UnixStream;
 /// A connection that handles one request at a time.
 pub struct Engine {
     stream: BufStream<UnixStream>,
+    prefix: &'static str,
+    headers: String,
 }
 
 fn invalid_response(what: &str) -> io::Error {
@@ -18,7 +20,13 @@ fn invalid_response(what: &str) -> io::Error {
 
 impl Engine {
     pub async fn connect(socket: &Path) -> io::Result<Self> {
-        Ok(Self { stream: BufStream::new(UnixStream::connect(socket).await?) })
+        let stream = BufStream::new(UnixStream::connect(socket).await?);
+        Ok(Self { stream, prefix: "/v1.41", headers: String::new() })
+    }
+
+    /// Sets another API's path prefix, and header lines to send with each request.
+    pub fn for_api(self, prefix: &'static str, headers: String) -> Self {
+        Self { prefix, headers, ..self }
     }
 
     /// Sends a JSON request and returns the response. A non-2xx status becomes an error that
@@ -35,9 +43,9 @@ impl Engine {
         kind: &str,
         body: &[u8],
     ) -> io::Result<Value> {
-        let length = body.len();
+        let (length, Self { prefix, headers, .. }) = (body.len(), &self);
         let head = format!(
-            "{method} /v1.41{path} HTTP/1.1\r\nHost: docker\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
+            "{method} {prefix}{path} HTTP/1.1\r\nHost: docker\r\n{headers}Content-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
         );
         self.stream.write_all(head.as_bytes()).await?;
         self.stream.write_all(body).await?;
