@@ -4224,6 +4224,70 @@ pub struct SwarmSettings {
     /// stores the counter. `Roots.Rotate` performs the rotation.
     #[prost(uint64, optional, tag = "4")]
     pub force_rotate: ::core::option::Option<u64>,
+    /// Only in requests. `Swarm.ApiPort` returns these settings.
+    #[prost(message, optional, tag = "5")]
+    pub api: ::core::option::Option<ApiPortChange>,
+}
+/// Absent fields are left unchanged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiPortChange {
+    /// `IP:PORT`, a `PORT` on each manager's advertised address, or `none`.
+    #[prost(string, optional, tag = "1")]
+    pub addr: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub sets_names: bool,
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If both names are empty, managers issue their own certificates.
+    #[prost(message, optional, tag = "4")]
+    pub secrets: ::core::option::Option<ApiPortSecrets>,
+}
+/// The names of the secrets with an operator's PEM certificate chain and key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiPortSecrets {
+    #[prost(string, tag = "1")]
+    pub chain: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiPortRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApiPortResponse {
+    #[prost(string, tag = "1")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "3")]
+    pub secrets: ::core::option::Option<ApiPortSecrets>,
+    /// The PEM certificate that HTTPS clients must trust. Empty if the port has never been on.
+    #[prost(string, tag = "4")]
+    pub ca: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub managers: ::prost::alloc::vec::Vec<ApiPortManager>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiPortManager {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    /// Absent if the manager is unreachable, or has not applied the newest settings.
+    #[prost(message, optional, tag = "3")]
+    pub listener: ::core::option::Option<ApiListener>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiListener {
+    /// The log index of the last change to the settings that this manager has applied.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The address and URL are empty unless the manager is listening.
+    #[prost(string, tag = "2")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateSwarmRequest {
@@ -6445,6 +6509,29 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "AwaitLock"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the API port's settings and where each manager listens. First waits a few seconds for
+        /// the managers to apply the newest settings.
+        pub async fn api_port(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApiPortRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApiPortResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Swarm/ApiPort");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "ApiPort"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the two default join tokens.
         pub async fn join_tokens(
             &mut self,
@@ -6637,6 +6724,12 @@ pub mod swarm_server {
             tonic::Response<super::AwaitLockResponse>,
             tonic::Status,
         >> + Send;
+        /// Returns the API port's settings and where each manager listens. First waits a few seconds for
+        /// the managers to apply the newest settings.
+        fn api_port(
+            &self,
+            request: tonic::Request<super::ApiPortRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ApiPortResponse>, tonic::Status>> + Send;
         /// Returns the two default join tokens.
         fn join_tokens(
             &self,
@@ -7214,6 +7307,49 @@ pub mod swarm_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitLockSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Swarm/ApiPort" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApiPortSvc<T: Swarm>(pub Arc<T>);
+                    impl<T: Swarm> tonic::server::UnaryService<super::ApiPortRequest>
+                    for ApiPortSvc<T> {
+                        type Response = super::ApiPortResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApiPortRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Swarm>::api_port(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApiPortSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -13549,6 +13685,8 @@ pub struct ReportResponse {
     /// Warnings that can be detected only on this node.
     #[prost(message, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    #[prost(message, optional, tag = "6")]
+    pub api: ::core::option::Option<ApiListener>,
     /// The last autolock or unlock key change that this manager has applied to its disk.
     #[prost(uint32, tag = "140")]
     pub lock_version: u32,

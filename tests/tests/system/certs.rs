@@ -5,3 +5,6 @@ mod servers;
 mod specs;
 mod volumes;
 mod api_port;
+mod api_port;
+mod servers;
+mod specs;

@@ -2,6 +2,8 @@
 //! port can call these routes, so the size and duration of each request are limited here, before a
 //! handler runs.
 
+mod certs;
+
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -61,7 +63,7 @@ pub(super) struct PublicServer {
 
 impl PublicServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
-        let plain = Router::new();
+        let plain = certs::router(daemon);
         let over_tls = plain.clone();
         let needs_login = async || {
             let message = "this request requires a client certificate: run 'coffer login'";

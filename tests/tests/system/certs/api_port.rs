@@ -14,8 +14,8 @@ use crate::access::people::{Person, api_addr, as_root, has_ssh, refused, words};
 const NAME: &str = "vault.example";
 
 fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    if clean(Path::new("curl")).arg("--version").output().is_err() {
-        skipped("needs curl");
+    if ["curl", "openssl"].iter().any(|name| clean(Path::new(name)).arg("-h").output().is_err()) {
+        skipped("needs curl and openssl");
         return None;
     }
     cluster::nodes()
@@ -183,4 +183,36 @@ fn anonymous_clients_are_limited_in_size_and_number() {
     wait_until("the excess connections are closed", || waiting() <= 256);
     assert!(serves(&node, &ca));
     assert!(waiting() > 0, "the connections timed out instead of being evicted");
+}
+
+#[test]
+fn roots_and_revocation_lists_are_public() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
+    let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
+    for path in ["/certs/crl.pem", "/certs/ca.pem"] {
+        assert_eq!(http_get(&addr, path).status, 404, "a download must not create the CA");
+    }
+    as_root(&node, &format!("cert issue web -o {}", node.scratch().path("web").display()));
+    let roots = as_root(&node, "cert roots");
+    assert_eq!(http_get(&addr, "/certs/ca.pem").body.trim(), roots);
+    // curl offers HTTP/2 as well, and reuses the connection for the second request.
+    let url = format!("https://{NAME}/certs/ca.pem");
+    let twice = curl(&node, &ca, &format!("-w %{{num_connects}} {url} {url}")).assert_ok();
+    assert_eq!(twice, format!("{roots}\n1{roots}\n0"));
+
+    let serial = as_root(&node, "cert ls -q");
+    let before = http_get(&addr, "/certs/crl.pem").body;
+    as_root(&node, &format!("cert revoke {serial}"));
+    let after = http_get(&addr, "/certs/crl.pem").body;
+    assert!(after != before && after.matches("BEGIN X509 CRL").count() == 2, "{after}");
+    let issuer = node.coffer(&["cert", "inspect", "--format", "{{.Issuer}}", &serial]).word();
+    let file = node.scratch().path("crl.der");
+    curl(&node, &ca, &format!("-o {} http://{addr}/certs/crl/{issuer}.der", file.display()))
+        .assert_ok();
+    let mut openssl = clean(Path::new("openssl"));
+    openssl.args(words("crl -inform DER -noout -text -in")).arg(file);
+    assert!(Run::of(&mut openssl, b"").assert_ok().contains(&serial.to_uppercase()));
+    assert_eq!(http_get(&addr, "/certs/crl/other.der").status, 404);
 }
