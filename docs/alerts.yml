@@ -124,6 +124,13 @@ groups:
         annotations:
           summary: "{{ $value }} scheduled backups failed in a row"
           description: "Run coffer status to see which manager failed and why, then check its backup directory."
+      - alert: CofferRenewalsFail
+        expr: coffer_workload_renewals_failing > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} workload certificates are not being renewed"
+          description: "Run coffer status to see which, and coffer cert ps SERVICE to see why."
       - alert: CofferReadsFail
         expr: rate(coffer_reads_failed_total[5m]) > 0
         for: 5m

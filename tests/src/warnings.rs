@@ -30,6 +30,8 @@ const fn other(
     Warning { text, is_urgent: false, alerts, tested_by }
 }
 
+const RENEWALS: &str = "failed_renewal_and_exposed_ca_are_reported";
+const WORKLOAD_CA: &str = "workload_ca_renews_itself_and_warns_of_expiry";
 const LOSSES: &str = "lost_managers_are_reported_by_all_survivors";
 const FORCED: &str = "managers_left_behind_warn_and_refuse_forced_recovery";
 const WAITING: &str = "changes_blocked_by_an_offline_manager_are_reported";
@@ -45,6 +47,19 @@ const SERVICES: &str = "crashing_and_underreplicated_services_are_reported";
 const CLIENTS: &str = "tls_api_reloads_its_ca_and_rejects_server_certificates";
 
 pub const WARNINGS: &[Warning] = &[
+    other(
+        "certificates of these services are not being renewed or reloaded",
+        &["CofferRenewalsFail"],
+        RENEWALS,
+    ),
+    other("anyone with a former manager's disk can sign certificates for workloads", &[], RENEWALS),
+    other(
+        "certificates for these names expire soon and have not been renewed",
+        &["CofferRenewalsFail"],
+        WORKLOAD_CA,
+    ),
+    other("the signing CA for workloads {when}", &[], WORKLOAD_CA),
+    other("a new root for workloads has been waiting for over a day", &[], WORKLOAD_CA),
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
     urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),

@@ -245,7 +245,8 @@ pub(crate) struct RightArgs {
     /// see, read, use, write or remove
     #[arg(value_name = "VERB", value_parser = Verb::parse)]
     verb: Verb,
-    /// secret/NAME, config/NAME, service/NAME, access/NAMES, node, cluster or audit. Omit the name
+    /// secret/NAME, config/NAME, service/NAME, cert/NAME, access/NAMES, node, cluster or audit.
+    /// Omit the name
     /// to match all objects of that kind
     #[arg(value_name = "KIND[/NAME]", value_parser = parse_object)]
     object: (Kind, String),

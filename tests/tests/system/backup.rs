@@ -278,5 +278,6 @@ fn invalid_save_request_writes_no_file() {
     daemon.stop();
 }
 
+mod certificates;
 mod locked;
 mod scheduled;

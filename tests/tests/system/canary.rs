@@ -2,7 +2,7 @@
 //! in any process's arguments or environment.
 
 mod rotation;
-mod search;
+pub(crate) mod search;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

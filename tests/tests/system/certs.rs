@@ -3,6 +3,7 @@
 mod files;
 mod servers;
 mod specs;
+mod teams;
 mod volumes;
 mod api_port;
 mod api_port;

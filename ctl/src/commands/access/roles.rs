@@ -10,9 +10,12 @@ use crate::{out, table};
 const LEGEND: &str = "
 s  see     an object's name and state, but never its value
 r  read    values; a service's command, environment and logs; the audit log
-u  use     give a secret or config to a service
+u  use     give a secret or config to a service; get a certificate
 w  write   create and change; for access: grant and revoke
-x  remove
+x  remove  remove; for cert: revoke
+
+For cert, the name is that of a profile or of a service. Changing a profile
+requires a binding on '*'.
 
 Nodes, the cluster and the audit log have no names. A binding on any names is
 enough to 'see' them, but all other permissions require a binding on '*'.

@@ -2,6 +2,7 @@
 //! kind of node keeps reporting it, and then checks that the warning clears.
 
 mod audit;
+mod certificates;
 mod delivery;
 mod disks;
 mod doctor;

@@ -355,6 +355,9 @@ mod tests {
             Call::RootsRotate,
             Call::RootsAbort,
             Call::RootsSignBy,
+            Call::CertAuthorityRotate,
+            Call::CertAuthorityRequest,
+            Call::CertAuthorityImport,
             Call::ServicesKill,
         ];
         assert_eq!(of(|who| matches!(who, CallRule::Admin(_))), admins);

@@ -22,6 +22,7 @@ fn healthy() -> Facts {
         has_leader: true,
         has_failed_read: false,
         delivery: DeliveryTroubles::default(),
+        certificates: CertificateTroubles::default(),
         missing: Vec::new(),
         exclusion: None,
         dispute: None,

@@ -168,6 +168,13 @@ impl Profile {
         patterns.iter().filter_map(DnsPattern::exact).cloned().map(Name::Dns).collect()
     }
 
+    /// Returns the templates of a task's default names. They include those that need an unconfirmed
+    /// hostname, so that the request fails instead of silently lacking a name.
+    pub(crate) fn exact_templates(&self, variables: &Variables) -> Vec<&String> {
+        let applies = |text: &&String| variables.slot.is_some() || variables.render(text).is_some();
+        self.spec.dns.iter().filter(|text| !text.starts_with(['.', '*'])).filter(applies).collect()
+    }
+
     /// Guesses which service a manual request is for, from the first name that needs one.
     pub fn service_for(&self, names: &[Name]) -> Option<String> {
         let name = self.first_refused(names, &Variables::default())?;

@@ -12,7 +12,8 @@ use coffer_core::keys::seal::{Plaintext, Sealed, seal, wipe_stack};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Holder, Record, Variables, Workload,
+    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Record, Variables,
+    Workload,
 };
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
@@ -171,9 +172,13 @@ impl Manager {
             (self.rights(state, context), state.workload().profile(&asked.profile));
         let service =
             asked.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&asked.names));
-        // Check the rights first, because other errors reveal what the profile allows.
         let mut needs = RequiredRight::to_certify(&asked.profile, service.as_deref());
-        needs.try_for_each(|need| rights.require(&need))?;
+        let allowed = needs.try_for_each(|need| rights.require(&need));
+        // Other errors reveal what a profile allows, which only for `default` everyone may see.
+        if asked.profile != DEFAULT_PROFILE {
+            allowed.clone()?;
+        }
+        let profile = profile?;
         let variables = Variables { service: service.clone(), ..Variables::default() };
         let owner = match (rights.identity(), &context.actor) {
             (Some(identity), _) => format!("user {}", identity.name),
@@ -181,12 +186,12 @@ impl Manager {
             (None, Some(actor)) if !rights.is_root() => format!("user #{}", counted_as(actor.uid)),
             (None, _) => String::new(),
         };
-        Ok(CertificateRequest {
+        let request = CertificateRequest {
             profile: asked.profile.clone(),
             holder: Holder::User,
             owner,
             names: if asked.names.is_empty() {
-                profile?.default_names(&variables)
+                profile.default_names(&variables)
             } else {
                 asked.names.clone()
             },
@@ -194,7 +199,11 @@ impl Manager {
             usage: asked.usage,
             ttl_secs: asked.ttl_secs,
             replaces: None,
-        })
+        };
+        match allowed {
+            Ok(()) => Ok(request),
+            Err(denied) => Err(profile.allow(&request).err().unwrap_or(denied)),
+        }
     }
 
     /// Checks a request against its profile and its holder's limits, and signs it.

@@ -12,6 +12,7 @@ mod tokens;
 mod trust;
 mod values;
 mod workers;
+mod workload;
 use std::collections::BTreeMap;
 
 use coffer_core::access::Caller;

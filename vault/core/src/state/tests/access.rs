@@ -1,6 +1,7 @@
 //! Tests for the authorization of commands as they are applied. They cover vulnerabilities found in
 //! other secret managers, and rights that could be used to escalate privileges.
 
+mod certificates;
 mod files;
 mod logins;
 mod programs;

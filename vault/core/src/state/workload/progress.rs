@@ -168,7 +168,9 @@ impl State {
             Some((report, _)) if report.revision < needed => {
                 (!self.is_ready(one.task.node), format!("{task} has not received the new files"))
             }
-            Some(_) if one.service.spec.is_volume() => {
+            Some((report, _))
+                if report.loaded_revision < needed && one.service.spec.is_volume() =>
+            {
                 (true, format!("the users of volume {scope} may not have reloaded its files"))
             }
             Some((report, _)) if report.loaded_revision < needed && !is_notified => {

@@ -90,9 +90,13 @@ impl CertificateGrant {
         let invalid = |why: String| {
             RefusalKind::Invalid.because(format!("certificate {}: {why}", self.target))
         };
-        let mut names =
-            if self.dns.is_empty() { profile.default_names(&variables) } else { Vec::new() };
-        for template in &self.dns {
+        let templates = if self.dns.is_empty() {
+            profile.exact_templates(&variables)
+        } else {
+            self.dns.iter().collect()
+        };
+        let mut names = Vec::new();
+        for template in templates {
             let text = variables.render(template).ok_or_else(|| {
                 invalid("the node's hostname is invalid or unconfirmed; see: coffer node confirm --help".to_owned())
             })?;

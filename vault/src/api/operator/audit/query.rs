@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coffer_audit::OPEN_CALL;
-use coffer_core::access::{CALLS, Kind, Verb};
+use coffer_core::access::{CALLS, Call, Kind, Verb};
 use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
@@ -278,6 +278,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
             && name.split('/').chain([name, path]).any(|one| one.eq_ignore_ascii_case(text))
     };
     let numbers: Vec<u16> = match text {
+        "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
         "open" => vec![OPEN_CALL],
         "audit" | "canary" => vec![0],
         _ => CALLS

@@ -1,0 +1,35 @@
+//! Tests that the workload CA is sealed, and survives a data key rotation and a restore.
+
+use coffer_tests::Node;
+
+use super::{IDENTITY, file, save, text};
+use crate::access::people::{as_root, words};
+use crate::canary::search::{Marker, files_with};
+
+#[test]
+fn restore_recovers_the_workload_ca_and_its_records() {
+    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let _old = old.start_cluster();
+    let issue = |node: &Node| {
+        let folder = text(&node.scratch().path("tls"));
+        as_root(node, &format!("cert issue -q --profile shop -o {folder}"))
+    };
+    as_root(&old, "cert profile create shop --dns shop.test");
+    as_root(&old, &format!("cert revoke {}", issue(&old)));
+    let create = words("service create -d --name web --cert web -- sh -c");
+    let script = "cat /run/secrets/web/key.pem; exec sleep 1000";
+    old.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    let (key, _) = old.logs_with("web", "END PRIVATE KEY");
+    let line = key.lines().nth(2).and_then(|line| line.split(' ').next_back()).unwrap();
+    old.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    assert_eq!(files_with(&[Marker::of(line.as_bytes())], &old.state_dir()).0, [""; 0]);
+
+    let (backup, _new) = (text(&save(&old, "cluster.age")), new.start());
+    let identity = file(&new, "key.txt", IDENTITY.as_bytes());
+    new.coffer(&["backup", "restore", "-i", &identity, &backup]).assert_ok();
+    new.logs_with("web", line);
+    for line in ["cert roots", "cert ls -a --format {{.Serial}}:{{.Status}}"] {
+        assert_eq!(new.coffer(&words(line)).assert_ok(), old.coffer(&words(line)).assert_ok());
+    }
+    issue(&new);
+}

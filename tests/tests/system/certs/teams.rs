@@ -1,0 +1,43 @@
+//! Tests that teams are kept apart, and that the audit log shows every certificate.
+
+use coffer_tests::wait_until;
+
+use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+
+#[test]
+fn teams_get_only_their_own_names_and_share() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let shop = Person::new("shop").invited(&node, "--role admin --names shop-*");
+    let bank = Person::new("bank").invited(&node, "--role developer --names bank-*");
+    let issue = |person: &Person, rest: &str| {
+        person.coffer(&format!("cert issue -q --force -o tls {rest}"))
+    };
+    as_root(&node, "cert profile create bank-tls --dns bank.test");
+    as_root(&node, "cert profile update default --per-hour 1");
+
+    refused(issue(&shop, "bank-web"), "may not use cert/bank-web");
+    refused(issue(&shop, "shop-web bank-web"), "does not allow the name bank-web");
+    refused(issue(&shop, "www.example.com"), "does not allow the name www.example.com");
+    refused(issue(&shop, "--profile bank-tls"), "may not use cert/bank-tls");
+    refused(shop.coffer("cert profile create shop-tls --dns bank.test"), "admin role over '*'");
+    let own = issue(&shop, "shop-web").word();
+    refused(issue(&shop, "shop-api"), "user shop has reached the limit of 1");
+    let theirs = issue(&bank, "bank-web").word();
+    assert_eq!(shop.coffer("cert ls -q").word(), own);
+    assert_eq!(shop.coffer("cert profile ls -q").word(), "default");
+    refused(shop.coffer(&format!("cert revoke {theirs}")), "not found");
+
+    bank.coffer(&format!("cert revoke {theirs}")).assert_ok();
+    bank.coffer("service create -d --name bank-api --cert tls -- sleep 1000").assert_ok();
+    let expected = [
+        format!("shop: issued certificate {own} to user shop"),
+        format!("bank: revoked certificate {theirs}"),
+        "team bank-*: issued certificate".to_owned(),
+    ];
+    wait_until("the audit log has every certificate", || {
+        let query = [words("audit --call certificate --format"), vec!["{{.Who}}: {{.Detail}}"]];
+        let log = node.coffer(&query.concat()).assert_ok();
+        expected.iter().all(|line| log.contains(line))
+    });
+}

@@ -1,0 +1,301 @@
+//! Tests who gets which workload certificate, and what is checked when its record is applied.
+
+use coffer_pki::workload::{Name, Reason, Serial};
+
+use super::*;
+use crate::service::{CertificateAddress, CertificateGrant, Per};
+use crate::state::command::NewTask;
+use crate::state::tests::nodes::{admit, node_id};
+use crate::workload::{
+    Ca, CertAction, CertificateRequest, Holder, Profile, ProfileSpec, Record, Records, Replacement,
+    SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
+};
+
+const WEEK: u64 = 7 * 86_400;
+
+fn profile(name: &str, dns: &str, expected: Option<u64>) -> Action {
+    let (name, dns, ip) = (name.into(), vec![dns.into()], vec!["node".into()]);
+    let profile = Profile::parse(ProfileSpec { name, dns, ip, ..ProfileSpec::default() }).unwrap();
+    Action::Cert(CertAction::PutProfile(Box::new(profile), expected))
+}
+
+fn certified(service: &str, grant: CertificateGrant) -> ServiceSpec {
+    with(reading(service, &[]), |task| task.certificates = vec![grant])
+}
+
+fn from(profile: &str) -> CertificateGrant {
+    CertificateGrant { profile: profile.into(), ..CertificateGrant::new("tls") }
+}
+
+fn by_hand(profile: &str, service: Option<&str>, name: &str) -> CertificateRequest {
+    CertificateRequest {
+        profile: profile.into(),
+        holder: Holder::User,
+        owner: String::new(),
+        variables: Variables { service: service.map(Into::into), ..Variables::default() },
+        names: vec![Name::parse(name).unwrap()],
+        usage: None,
+        ttl_secs: None,
+        replaces: None,
+    }
+}
+
+fn serial(number: u64) -> Serial {
+    let mut bytes = [0x40; 20];
+    bytes[12..].copy_from_slice(&number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    Serial::from_random(bytes)
+}
+
+fn issue(record: Record) -> Action {
+    let (serial, key) = (record.serial, id_of(&format!("key-{}", record.index)));
+    let shared = matches!(record.request.holder, Holder::Service { .. })
+        .then(|| (SharedCertificate { serial, key, leaf: String::new() }, sealed()));
+    Action::Cert(CertAction::Record(Box::new(record), shared))
+}
+
+impl World {
+    /// Returns a cluster with a CA, three profiles and a worker, node 3.
+    fn with_ca() -> Self {
+        let mut world = shop();
+        world.new_root("first");
+        world
+            .root([profile("shop-tls", "shop.test", None), profile("bank-tls", "bank.test", None)]);
+        world.root([profile("hosts", "{{.Node.Hostname}}", None), admit(3, Role::Worker)]);
+        world
+    }
+
+    fn ca_version(&self) -> u64 {
+        self.state.workload().authority.as_ref().map_or(0, |one| one.version)
+    }
+
+    fn new_root(&mut self, name: &str) {
+        let ca = |id: &str| Ca {
+            id: id_of(id),
+            root: id_of(name),
+            certificate: id.into(),
+            cross: String::new(),
+            subject: id.into(),
+            expiry_secs: 52 * WEEK,
+        };
+        let (root, signer) = (ca(name), ca(&format!("{name}-signer")));
+        let keys = vec![(root.id, sealed()), (signer.id, sealed())];
+        let new = Replacement {
+            expected: self.ca_version(),
+            root: Some(root),
+            signer,
+            keys,
+            is_immediate: false,
+        };
+        self.root([Action::Cert(CertAction::Replace(Box::new(new)))]);
+    }
+
+    fn advance(&mut self) {
+        self.root([Action::Cert(CertAction::Advance(self.ca_version()))]);
+    }
+
+    fn sign(&self, request: CertificateRequest) -> Record {
+        let workload = self.state.workload();
+        Record {
+            serial: serial(self.state.index()),
+            issuer: workload.authority.as_ref().unwrap().active,
+            key: key_of("key"),
+            profile_version: workload.profile(&request.profile).unwrap().version,
+            request,
+            issued_secs: 0,
+            expiry_secs: WEEK,
+            index: self.state.index(),
+            revoked: None,
+            is_replaced: false,
+            is_archived: false,
+        }
+    }
+
+    /// Creates the service `shop-api` with one task on node 3.
+    fn running(mut self, grant: CertificateGrant) -> Self {
+        let (id, service) = (id_of("task").into(), id_of("shop-api").into());
+        let task = NewTask { id, service, slot: 1, node: node_id(3), attempt: 0, beside: vec![] };
+        let schedule = Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]));
+        self.root([create(certified("shop-api", grant)), schedule]);
+        self
+    }
+
+    /// Returns the request that the task's node causes, or `None` if nothing is due.
+    fn due(&self, held: Option<Serial>, now_secs: u64) -> Option<CertificateRequest> {
+        let (task, address) = (id_of("task").into(), Some([10, 0, 0, 3].into()));
+        let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held, address };
+        self.state.plan_task_certificate(node_id(2), &asked, now_secs).unwrap_err();
+        match self.state.plan_task_certificate(node_id(3), &asked, now_secs).unwrap() {
+            TaskCertificatePlan::Generate(request, _) | TaskCertificatePlan::Sign(request) => {
+                Some(request)
+            }
+            TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => None,
+        }
+    }
+
+    fn deliver(&mut self) -> Option<Serial> {
+        let record = self.sign(self.due(None, 0).unwrap());
+        self.root([issue(record.clone())]);
+        Some(record.serial)
+    }
+
+    fn report(&mut self, serial: Option<Serial>, is_loaded: bool) {
+        let (task, revision, error) = (id_of("task").into(), self.state.index(), String::new());
+        let loaded_revision = if is_loaded { revision } else { 0 };
+        let report =
+            TaskCertificateReport { task, position: 0, serial, revision, loaded_revision, error };
+        self.root([Action::Cert(CertAction::Report(node_id(3), vec![report]))]);
+    }
+}
+
+#[test]
+fn certificates_need_rights_on_profile_and_service() {
+    let mut world = World::with_ca();
+    let theirs = world.sign(by_hand("bank-tls", None, "bank.test"));
+    world.root([issue(theirs.clone()), create(certified("shop-old", from("bank-tls")))]);
+    let sign = |profile, service, name| issue(world.sign(by_hand(profile, service, name)));
+    let claiming = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
+    for (action, allowed) in [
+        (sign("default", Some("shop-web"), "shop-web"), "lead dev ci boss"),
+        (sign("default", Some("bank-web"), "bank-web"), "boss"),
+        (sign("default", Some("shop-web"), "bank-web"), ""),
+        (sign("shop-tls", None, "shop.test"), "lead dev ci boss"),
+        (sign("bank-tls", Some("shop-web"), "bank.test"), "boss"),
+        (create(certified("shop-new", from("default"))), "lead dev ci boss"),
+        (create(certified("shop-new", from("bank-tls"))), "boss"),
+        (create(certified("shop-new", claiming)), ""),
+        (update(reading("shop-old", &[])), "boss"),
+        (Action::Cert(CertAction::Revoke(theirs.serial, Reason::Unspecified)), "boss"),
+        (profile("shop-any", "bank.test", None), "boss"),
+        (Action::Cert(CertAction::RemoveProfile("bank-tls".into())), ""),
+        (Action::Cert(CertAction::Advance(world.ca_version())), "boss"),
+    ] {
+        let all = ["lead", "dev", "ci", "app", "ops", "audit", "boss"].into_iter();
+        let passed: Vec<_> =
+            all.filter(|who| world.error_for(who, action.clone()).is_empty()).collect();
+        assert_eq!(passed.join(" "), allowed, "{action:?}");
+    }
+}
+
+#[test]
+fn certificate_signed_before_a_change_is_not_recorded() {
+    let world = World::with_ca();
+    let signed = world.sign(by_hand("shop-tls", None, "shop.test"));
+    let [mut narrowed, mut rotated] = [world.clone(), world];
+    narrowed.root([profile("shop-tls", "other.test", Some(signed.profile_version))]);
+    assert!(narrowed.error_for("dev", issue(signed.clone())).contains("does not allow"));
+    rotated.new_root("second");
+    rotated.advance();
+    assert_eq!(rotated.by("dev", issue(signed)), Err(Refusal::NumberTaken));
+}
+
+#[test]
+fn automatic_rollback_does_not_regain_a_profile() {
+    let mut world = World::with_ca().running(from("bank-tls"));
+    world.root([give("ci deployer bank-tls", FOREVER)]);
+    world.by("ci", update(certified("shop-api", from("default")))).unwrap();
+    let (id, since) = (id_of("shop-api"), world.state.index());
+    let failure = TaskChange::UpdateTransition(
+        id.into(),
+        since,
+        UpdateTransition::RollBack(id_of("task").into()),
+    );
+    world.root([
+        take("ci deployer bank-tls"),
+        Action::Service(ServiceAction::ChangeTasks(vec![failure])),
+    ]);
+    assert_eq!(world.state.services().get(id).unwrap().spec.task.certificates, [from("default")]);
+}
+
+#[test]
+fn only_a_confirmed_hostname_is_certified() {
+    let grant = CertificateGrant {
+        per: Per::Task,
+        addresses: vec![CertificateAddress::Node],
+        ..from("hosts")
+    };
+    let mut world = World::with_ca().running(grant);
+    let (task, address) = (id_of("task").into(), Some([10, 0, 0, 3].into()));
+    let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
+    let refusal = world.state.plan_task_certificate(node_id(3), &asked, 0).unwrap_err();
+    assert!(refusal.text.contains("unconfirmed"), "{refusal}");
+    let reported = world.state.node(node_id(3)).unwrap().reported();
+    world.root([Action::Node(NodeAction::Confirm(node_id(3), reported))]);
+    assert_eq!(world.due(None, 0).unwrap().names_text(), "host-3, 10.0.0.3");
+}
+
+#[test]
+fn service_has_one_shared_key_until_removed() {
+    let mut world = World::with_ca().running(from("default"));
+    let loser = Record { serial: serial(0), ..world.sign(world.due(None, 0).unwrap()) };
+    let held = world.deliver();
+    assert_eq!(world.apply(None, issue(loser)), Err(Refusal::NumberTaken));
+    assert!(world.due(held, WEEK / 2 - 1).is_none() && world.due(held, WEEK * 2 / 3).is_some());
+    world.root([Action::Cert(CertAction::Renew(id_of("shop-api").into()))]);
+    world.deliver();
+    assert_eq!(world.state.workload().keys.len(), 3);
+    world.root([Action::Service(ServiceAction::Remove(id_of("shop-api").into()))]);
+    assert_eq!(world.state.workload().keys.len(), 2);
+}
+
+#[test]
+fn root_rotation_waits_until_programs_have_reloaded() {
+    let mut world = World::with_ca().running(from("default"));
+    let waits_for = |world: &World, now_secs, text| {
+        let all: String =
+            world.state.rotation_blockers(now_secs).into_iter().map(|one| one.text).collect();
+        assert!(all.ends_with(text) && all.is_empty() == str::is_empty(text), "{all}");
+    };
+    let old = world.deliver();
+    world.report(old, true);
+    world.new_root("second");
+    waits_for(&world, 60, "has not received the new files");
+    world.report(old, false);
+    waits_for(&world, 60, "was not restarted");
+    world.report(old, true);
+    waits_for(&world, 2, "is reloading");
+    waits_for(&world, 60, "");
+    world.root([issue(world.sign(by_hand("shop-tls", None, "shop.test")))]);
+    world.advance();
+    let new = world.deliver();
+    world.report(new, true);
+    waits_for(&world, 60, "user root has 1 certificate from the old root (shop-tls)");
+    waits_for(&world, WEEK + 1, "");
+    world.advance();
+    let workload = world.state.workload();
+    assert_eq!(workload.authority.as_ref().unwrap().bundle(), "second");
+    assert!(!workload.keys.contains_key(&id_of("first")));
+}
+
+#[test]
+fn full_quota_affects_only_its_owner_until_expiry() {
+    let mut request = by_hand("shop-tls", None, &vec!["a".repeat(60); 4].join("."));
+    (request.names, request.owner) = (vec![request.names[0].clone(); 100], "user dev".into());
+    let (mut records, mut record) = (Records::default(), World::with_ca().sign(request));
+    for number in 0..2_000 {
+        if records.require_room(&record).is_ok() {
+            records.insert(Record { serial: serial(number), ..record.clone() });
+        }
+    }
+    assert!(records.require_room(&record).unwrap_err().text.starts_with("user dev has too many"));
+    let mut swept = records.clone();
+    swept.sweep(WEEK + 1);
+    swept.require_room(&record).unwrap();
+    record.request.owner = "user ci".into();
+    records.require_room(&record).unwrap();
+    while records.needs_sweep(6 * WEEK) {
+        records.sweep(6 * WEEK);
+    }
+    assert_eq!(records, Records::default());
+}
+
+#[test]
+fn renewals_spread_between_half_and_two_thirds() {
+    let record = World::with_ca().sign(by_hand("shop-tls", None, "shop.test"));
+    let mut per_hour = [0; 168];
+    for number in 0..10_000 {
+        let window = Record { serial: serial(number), ..record.clone() }.renewal_window();
+        assert!(WEEK / 2 <= window.start && window.end <= WEEK * 2 / 3, "{window:?}");
+        per_hour[usize::try_from(window.start / 3_600).unwrap()] += 1;
+    }
+    assert!(per_hour.iter().all(|count| *count < 600), "{per_hour:?}");
+}
