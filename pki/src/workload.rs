@@ -34,3 +34,6 @@ pub const CHAIN_BYTES_MAX: usize = 64 << 10;
 pub const CHAIN_LENGTH_MAX: usize = 6;
 /// The maximum length of a common name in characters, from RFC 5280.
 pub const COMMON_NAME_CHARS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests;

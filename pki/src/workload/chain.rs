@@ -211,7 +211,7 @@ impl Ca {
         let copy = |id| encode::extension(id, extension.critical, extension.value);
         let parsed = extension.parsed_extension();
         if let ParsedExtension::NameConstraints(constraints) = parsed {
-            self.constraints = Constraints::parse(constraints)?;
+            self.constraints = Constraints::parse(constraints, extension.value)?;
             self.restrictions.push(copy(encode::NAME_CONSTRAINTS));
         } else if let ParsedExtension::ExtendedKeyUsage(usage) = parsed {
             // OpenSSL and rustls do not accept anyExtendedKeyUsage in place of these.

@@ -28,7 +28,13 @@ enum Subtree {
 }
 
 impl Constraints {
-    pub(super) fn parse(extension: &NameConstraints<'_>) -> Result<Self, CaError> {
+    pub(super) fn parse(extension: &NameConstraints<'_>, der: &[u8]) -> Result<Self, CaError> {
+        // x509-parser silently skips a list that it cannot read, which would lift the constraint.
+        let encoded = yasna::parse_der(der, |all| all.collect_sequence_of(|list| list.read_der()));
+        let read = extension.permitted_subtrees.iter().chain(&extension.excluded_subtrees).count();
+        if encoded.map(|lists| lists.len()) != Ok(read) {
+            return Err(CaError::Constraint);
+        }
         let parse = |list: &Option<Vec<GeneralSubtree<'_>>>| {
             let subtrees =
                 list.iter().flatten().filter_map(|subtree| Subtree::parse(&subtree.base));
