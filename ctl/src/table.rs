@@ -154,7 +154,7 @@ fn state_tone(state: &str) -> Tone {
         "pause" | "drain" | "pending" | "preparing" | "starting" | "unknown" | "suspended"
         | "overdue" => Tone::Warning,
         "down" | "unreachable" | "failed" | "rejected" | "orphaned" | "refused" | "denied"
-        | "expired" | "revoked" => Tone::Bad,
+        | "expired" | "revoked" | "untrusted" => Tone::Bad,
         _ => Tone::Plain,
     }
 }

@@ -37,7 +37,7 @@ const CRL_SIGN: u8 = 0x02;
 pub(super) fn sequence(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Der {
     construct_der(|to| {
         to.write_sequence(|to| {
-            parts.into_iter().for_each(|part| to.next().write_der(part.as_ref()))
+            parts.into_iter().for_each(|part| to.next().write_der(part.as_ref()));
         });
     })
 }

@@ -18,10 +18,12 @@ use coffer_pki::external::{self, RequestedIdentity};
 use coffer_pki::identity::{Claim, Role};
 use coffer_pki::import::{Import, import};
 use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, discovered};
+use coffer_pki::key::KeyDocument;
 use coffer_pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
 use coffer_pki::pem::{encode_url, pem_to_der};
 use coffer_pki::token::JoinToken;
 use coffer_pki::validity::Validity;
+use coffer_pki::workload::{self, Csr, DnsPattern, LeafPlan, Name, Serial, Signer, Summary, Usage};
 use coffer_proto::swarmkit::{
     GetRootCaCertificateRequest, IssueNodeCertificateRequest, NodeCertificateStatusRequest,
 };
@@ -37,7 +39,7 @@ use prost::Message;
 pub type FuzzTarget = fn(&[u8]);
 
 /// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, FuzzTarget, &[&str]); 20] = [
+pub const ALL: [(&str, FuzzTarget, &[&str]); 21] = [
     ("audit", audit, &["audit-record"]),
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
@@ -58,6 +60,7 @@ pub const ALL: [(&str, FuzzTarget, &[&str]); 20] = [
     ("snapshot", snapshot, &["snapshot"]),
     ("strangers", strangers, &[]),
     ("template", template, &[]),
+    ("workload", workload, &[]),
 ];
 
 const DISK_KEY: [u8; 32] = [1; 32];
@@ -213,6 +216,39 @@ pub fn root(data: &[u8]) {
         Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
     if import(&wanted, &coffer_os::entropy::source()).is_ok() {
         assert_eq!(pem_to_der(text).map(|all| all.len()), Ok(1));
+    }
+}
+
+/// Fuzzes workloads' names, patterns and CSRs, and imported CAs. Names must be in normal form.
+pub fn workload(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let requested = Csr::parse(data).and_then(|csr| csr.names()).unwrap_or_default();
+    for name in requested.into_iter().chain(Name::parse(&text)) {
+        assert_eq!(Name::parse(&name.to_string()), Ok(name));
+    }
+    if let Ok(pattern) = DnsPattern::parse(&text) {
+        assert_eq!(DnsPattern::parse(&pattern.to_string()), Ok(pattern));
+    }
+    let chain = certificate_pem(data) + include_str!("../../../pki/vectors/authority-rsa.pem");
+    let key = KeyDocument::from_pem(include_str!("../../../pki/vectors/authority-p384-key.pem"));
+    let key = key.expect("the vector is a key");
+    let (now_secs, random) = (1_800_000_000, coffer_os::entropy::source());
+    let is_imported = workload::import(&chain, key.expose(), now_secs, &random).is_ok();
+    assert_eq!(is_imported, data == include_bytes!("../corpus/workload/ca"));
+    // A signer does not verify signatures, so mutated constraints reach the name check.
+    let Ok(signer) = Signer::new(&chain, key.expose(), &random) else { return };
+    let csr = Csr::parse(include_bytes!("../corpus/workload/pem")).expect("the seed is a CSR");
+    let plan = LeafPlan {
+        serial: Serial::from_random([1; 20]),
+        now_secs,
+        ttl_secs: 3_600,
+        names: &["*.a.example", "10.0.0.1"].map(|name| Name::parse(name).expect("it is valid")),
+        uri: None,
+        common_name: None,
+        usage: Usage::Server,
+    };
+    if let Ok(leaf) = signer.leaf(&plan, &csr.key) {
+        assert_eq!(Summary::of_pem(&leaf.pem).map(|leaf| leaf.key), Some(csr.key.digest()));
     }
 }
 

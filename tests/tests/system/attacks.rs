@@ -18,7 +18,7 @@ mod reads;
 mod rights;
 mod serials;
 mod snapshots;
-mod tls_tools;
+pub mod tls_tools;
 mod tokens;
 
 use coffer_tests::cluster::{id, listed, voters};

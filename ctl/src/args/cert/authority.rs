@@ -56,7 +56,7 @@ pub(crate) struct RotateAuthorityArgs {
     /// Replace the root too, without interrupting connections
     #[arg(long, group = "step")]
     pub(crate) root: bool,
-    /// Replace a stolen CA at once. Clients fail until they have the new root
+    /// Replace a stolen CA at once. Its certificates are no longer trusted
     #[arg(long, group = "step")]
     pub(crate) compromised: bool,
     /// End the distributing phase now, and issue from the new root

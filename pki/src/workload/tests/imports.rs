@@ -188,7 +188,7 @@ fn usage_and_uri_restrictions_are_obeyed() {
 fn unreadable_name_constraints_are_not_ignored() {
     // Excludes `td`, but the subtree has the wrong tag.
     let org = Organization::new(|_, ca| {
-        add_critical(ca, encode::NAME_CONSTRAINTS, b"\x30\x08\xa1\x06\x31\x04\x82\x02td")
+        add_critical(ca, encode::NAME_CONSTRAINTS, b"\x30\x08\xa1\x06\x31\x04\x82\x02td");
     });
     assert_eq!(org.import(&[&org.ca, &org.root]), Err(defect(1, CaError::Constraint)));
 }

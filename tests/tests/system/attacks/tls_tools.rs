@@ -11,7 +11,7 @@ use coffer_tests::packages::{debian, python};
 use coffer_tests::{Node, wait_until};
 use serde_json::Value;
 
-const PROGRAMS: [&str; 10] = [
+pub const PROGRAMS: [&str; 10] = [
     "gnutls-bin",
     "golang-cfssl",
     "libevent-2.1-7",
@@ -25,7 +25,7 @@ const PROGRAMS: [&str; 10] = [
 ];
 /// The Python packages to install. Their versions are pinned because findings change between
 /// releases.
-const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
+pub const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
 /// Accepted pkilint findings, with reasons.
 const ACCEPTED: [(&str, &str); 3] = [
     (
