@@ -3,7 +3,9 @@
 use coffer_proto::v1::cert_authority_client::CertAuthorityClient;
 use coffer_proto::v1::cert_profiles_client::CertProfilesClient;
 use coffer_proto::v1::certs_client::CertsClient;
-use coffer_proto::v1::{self, Cert, CertAuthorityStatus, CertProfile, CertRotation, TaskCert};
+use coffer_proto::v1::{
+    self, Cert, CertAuthorityStatus, CertProfile, CertRotation, TaskCertsResponse,
+};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::Zeroize;
@@ -70,9 +72,9 @@ impl Client {
         self.request(self.certs_client().renew(request)).await.map(drop)
     }
 
-    pub(crate) async fn task_certs(&self, service: &str) -> Result<Vec<TaskCert>, CallError> {
+    pub(crate) async fn task_certs(&self, service: &str) -> Result<TaskCertsResponse, CallError> {
         let request = v1::TaskCertsRequest { service: service.to_owned() };
-        Ok(self.request(self.certs_client().tasks(request)).await?.certs)
+        self.request(self.certs_client().tasks(request)).await
     }
 
     /// Creates a profile, or updates it if it still has the `expected` version.

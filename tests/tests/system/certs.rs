@@ -1,15 +1,15 @@
 //! Certificates for workloads.
 
-mod files;
-mod servers;
-mod specs;
-mod teams;
-mod volumes;
 mod api_port;
 mod api_port;
 mod authority;
 mod by_hand;
+mod files;
+mod servers;
 mod servers;
 mod shell;
 mod specs;
+mod specs;
+mod teams;
 mod verifiers;
+mod volumes;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coffer_core::service::CertificateGrant;
-use coffer_proto::v1::{Task, TaskCert};
+use coffer_proto::v1::{Task, TaskCert, TaskCertsResponse};
 use tokio::time::{Instant, sleep};
 
 use super::{plain_row, relative, timestamp};
@@ -42,7 +42,11 @@ struct NotSwitched(TaskCert);
 
 pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<(), Failure> {
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
-    let mut certs = Client::connect(host).await?.task_certs(service).await?;
+    let TaskCertsResponse { mut certs, omitted } =
+        Client::connect(host).await?.task_certs(service).await?;
+    if omitted > 0 {
+        out::error_line(format_args!("{omitted} more are not shown; pending ones take priority."));
+    }
     certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
     certs.sort_by(|a, b| natural::compare(&a.task, &b.task));
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
@@ -55,17 +59,17 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         return Ok(out::progress(service)?);
     }
     let grants = client.inspect_service(service).await?.spec.task.certificates.clone();
-    let before = client.task_certs(service).await?;
+    let before = client.task_certs(service).await?.certs;
     client.renew_certs(service).await?;
-    let certs = wait(&client, service, &grants, &before).await?;
-    let total = certs.len();
+    let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
+    let total = certs.len().saturating_add(omitted.try_into().unwrap_or(usize::MAX));
     let (done, failed): (Vec<_>, _) =
         certs.into_iter().partition(|cert| has_switched(cert, &grants));
-    out::progress(format_args!("{service}: {} of {total} certificates renewed", done.len()))?;
+    // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.
+    let renewed = if failed.is_empty() { total } else { done.len() };
+    out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
     if done.iter().any(|cert| !cert.is_loaded) {
-        out::progress(
-            "Without signal= or exec= in --cert, programs must reread the files themselves.",
-        )?;
+        out::progress("Programs that are not notified must reread the files themselves.")?;
     }
     exit::all(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
         failure.with_note(format_args!("The nodes keep trying; see 'coffer cert ps {service}'."))
@@ -81,7 +85,7 @@ pub(crate) async fn add_certificate_errors(
     let certs = match client.task_certs(service).await {
         // The task list is useful even if this call is denied.
         Err(CallError::Refused { .. }) => return Ok(()),
-        certs => certs?,
+        response => response?.certs,
     };
     let failed = certs.iter().filter(|cert| !cert.error.is_empty());
     let failed: BTreeMap<_, _> = failed.map(|cert| (&cert.task_id, cert)).collect();
@@ -101,18 +105,19 @@ async fn wait(
     service: &str,
     grants: &[CertificateGrant],
     before: &[TaskCert],
-) -> Result<Vec<TaskCert>, Failure> {
+) -> Result<TaskCertsResponse, Failure> {
     let mut progress = ProgressLine::on_stdout();
     let (mut most_settled, mut progressed_at) = (0, Instant::now());
     loop {
-        let certs = client.task_certs(service).await?;
+        let response = client.task_certs(service).await?;
+        let certs = &response.certs;
         let is_settled = |cert: &&TaskCert| has_switched(cert, grants) || has_failed(cert, before);
         let settled = certs.iter().filter(is_settled).count();
         if settled > most_settled {
             (most_settled, progressed_at) = (settled, Instant::now());
         }
         if settled == certs.len() || progressed_at.elapsed() >= STALL_TIMEOUT {
-            return Ok(certs);
+            return Ok(response);
         }
         if progress.is_on_terminal() {
             progress.show(&format!("renewing: {settled} of {}", certs.len()))?;
