@@ -5,7 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use coffer_runner::{LaunchError, LaunchSpec, ProbeOutcome, StopError, TaskExit, launch};
+use coffer_runner::{
+    LaunchError, LaunchSpec, Notification, ProbeOutcome, StopError, TaskExit, launch,
+};
 use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
@@ -32,6 +34,7 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
     killing_the_daemon_kills_its_tasks,
     many_tasks_leave_nothing_behind,
     health_check_stops_on_timeout_or_task_exit,
+    reload_command_is_killed_on_timeout,
     rootless_cases_pass,
 ];
 
@@ -258,5 +261,15 @@ async fn health_check_stops_on_timeout_or_task_exit() {
         (Err(StopError::Ended), Ok(())),
         "the probe should stop with the task"
     );
+    assert_eq!(task.wait().await, TaskExit::Signalled(9));
+}
+
+async fn reload_command_is_killed_on_timeout() {
+    let mut task = start(&spec(DYNAMIC, &["sleep", "1000"])).await.unwrap();
+    let (mut prober, mark) = (task.prober(), mark());
+    let command = Notification::Command(format!("sleep 1000; : {mark}"));
+    assert_eq!(prober.notify(command, Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
+    assert!(processes_with(&mark).is_empty());
+    task.stop_handle().signal(9).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
 }

@@ -127,6 +127,11 @@ impl CertificateSet {
 }
 
 impl HeldCertificate {
+    fn first(Fetched { set, revision, .. }: Fetched, is_loaded: bool) -> Self {
+        let loaded_revision = if is_loaded { revision } else { 0 };
+        Self { current: set, former: None, revision, loaded_revision, is_loaded }
+    }
+
     /// Returns the previous set, or the current one if it never changed.
     pub(crate) fn previous(&self) -> &CertificateSet {
         self.former.as_ref().unwrap_or(&self.current)

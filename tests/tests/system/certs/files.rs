@@ -331,7 +331,7 @@ fn key_and_failed_command_survive_a_killed_daemon() {
     wait_for_error(&manager, "the reload command exited with code 1");
     let before = wait_for_status(&manager, "web", |one| !one.is_loaded).remove(0);
 
-    first.stop();
+    first.kill();
     let killed = supervisor::daemon(&worker);
     killed.signal(Signal::KILL).unwrap();
     wait_until("a new daemon runs", || {

@@ -50,7 +50,7 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
     command.env("PATH", "/nonexistent");
     let daemon = coffer_tests::Daemon::start(&node, command);
     node.coffer(&["swarm", "init"]).assert_ok();
-    node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).assert_ok();
+    node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).succeeded();
     let load = |id| read_credential(request_credential(&node, "shop.service", id));
     let renewed = || {
         renew(&node, "shop");

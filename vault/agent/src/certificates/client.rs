@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::limits::NODE_MESSAGE_BYTES_MAX;
 use coffer_core::service::{CertificateAddress, CertificateGrant, Per};
 use coffer_core::workload::{TaskCertificateReport, TaskCertificateRequest};
 use coffer_manager::TaskCertificate;
@@ -14,15 +13,12 @@ use coffer_os::error_chain::chain;
 use coffer_os::per_key::PerKey;
 use coffer_os::{clock, entropy};
 use coffer_pki::workload::NewKey;
-use coffer_proto::swarmkit::ReportCertificatesRequest;
-use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::{CertificateSet, SetError, wire};
-use crate::assignments::Reporter;
 use crate::reports::{RoleHandle, RoleReceiver};
 
 /// The number of concurrent requests per node, and per team. The second limit keeps a team with
@@ -94,7 +90,7 @@ impl CertificateClient {
         let is_direct = grant.addresses.contains(&CertificateAddress::Node);
         let _connection =
             if is_direct { Some(self.direct_connections.acquire().await) } else { None };
-        let response = self.call(|role| send_request(role, request, is_direct)).await?;
+        let response = self.call(|role| wire::send_request(role, request, is_direct)).await?;
         Ok(Fetched {
             set: set_of(&response, own_key.as_deref(), held).map_err(fault)?,
             revision: response.revision,
@@ -117,17 +113,21 @@ impl CertificateClient {
     pub(crate) async fn forward_reports(&self) {
         loop {
             self.reported.notified().await;
-            let reports: Vec<_> = self.unsent.lock().values().cloned().collect();
-            for batch in reports.chunks(wire::REPORTS_MAX) {
-                if let Err(status) = self.call(|role| send_reports(role, batch.to_vec())).await {
-                    tracing::debug!(error = status.message(), "cannot report certificates");
-                    self.reported.notify_one();
-                    break;
-                }
-                self.unsent.lock().retain(|_, report| !batch.contains(report));
+            if let Err(status) = self.flush().await {
+                tracing::debug!(error = status.message(), "cannot report certificates; retrying");
+                self.reported.notify_one();
             }
             sleep(REPORT_INTERVAL).await;
         }
+    }
+
+    async fn flush(&self) -> Result<(), Status> {
+        let reports: Vec<_> = self.unsent.lock().values().cloned().collect();
+        for batch in reports.chunks(wire::REPORTS_MAX) {
+            self.call(|role| wire::send_reports(role, batch.to_vec())).await?;
+            self.unsent.lock().retain(|_, report| !batch.contains(report));
+        }
+        Ok(())
     }
 
     /// Makes one call. A role change cancels it, because a demoted manager must be able to close.
@@ -165,43 +165,6 @@ fn set_of(
         Some(same) => Ok(Arc::clone(same)),
         None => {
             CertificateSet::parse(key.expose(), chain, &response.roots, clock::now()).map(Arc::new)
-        }
-    }
-}
-
-/// Sends a request. If `is_direct` is set, a worker bypasses its session, which a follower may
-/// forward, so that the manager sees the worker's own address.
-async fn send_request(
-    role: RoleHandle,
-    request: TaskCertificateRequest,
-    is_direct: bool,
-) -> Result<TaskCertificate, Status> {
-    match role {
-        RoleHandle::Manager(manager) => {
-            Ok(manager.task_certificate(manager.node_id(), request).await?)
-        }
-        RoleHandle::Worker(worker) => {
-            let mut client = worker.assigned().wait_for_reporter().await.client;
-            if is_direct {
-                client = DispatcherClient::new(worker.dial_directly().await?)
-                    .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
-            }
-            let response = client.task_certificate(wire::request_to(request)).await?;
-            wire::parse_response(response.into_inner())
-        }
-    }
-}
-
-async fn send_reports(role: RoleHandle, reports: Vec<TaskCertificateReport>) -> Result<(), Status> {
-    match role {
-        RoleHandle::Manager(manager) => {
-            Ok(manager.report_certificates(manager.node_id(), reports).await?)
-        }
-        RoleHandle::Worker(worker) => {
-            let Reporter { mut client, session_id } = worker.assigned().wait_for_reporter().await;
-            let reports = reports.into_iter().map(wire::report_to).collect();
-            let request = ReportCertificatesRequest { session_id, reports };
-            client.report_certificates(request).await.map(drop)
         }
     }
 }

@@ -103,16 +103,9 @@ impl Renewer {
             let fetched = self.fetch(slot).await;
             let slot = &mut self.slots[self.held.len()];
             let status = match fetched {
-                Ok(Fetched { set: current, revision, renew_in }) => {
-                    slot.request = Schedule::after(renew_in.max(RETRY_FIRST));
-                    let loaded_revision = if is_loaded { revision } else { 0 };
-                    self.held.push(HeldCertificate {
-                        current,
-                        former: None,
-                        revision,
-                        loaded_revision,
-                        is_loaded,
-                    });
+                Ok(fetched) => {
+                    slot.request = Schedule::after(fetched.renew_in.max(RETRY_FIRST));
+                    self.held.push(HeldCertificate::first(fetched, is_loaded));
                     continue;
                 }
                 Err(status) => status,

@@ -1,19 +1,64 @@
-//! The messages with which workers fetch and report their tasks' certificates.
+//! The calls and messages with which nodes fetch and report their tasks' certificates.
 
 use std::net::IpAddr;
 
 use coffer_core::id::TaskId;
+use coffer_core::limits::NODE_MESSAGE_BYTES_MAX;
 use coffer_core::workload::{TaskCertificateReport, TaskCertificateRequest};
 use coffer_manager::TaskCertificate;
 use coffer_memory::Guarded;
 use coffer_pki::workload::{CSR_BYTES_MAX, Serial};
 use coffer_proto::swarmkit;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use tonic::Status;
+
+use crate::assignments::Reporter;
+use crate::reports::RoleHandle;
 
 /// The maximum number of reports in one call, which keeps its log entry small.
 pub(super) const REPORTS_MAX: usize = 100;
 
-pub(super) fn request_to(request: TaskCertificateRequest) -> swarmkit::TaskCertificateRequest {
+/// Sends a request. If `is_direct` is set, a worker bypasses its session, which a follower may
+/// forward, so that the manager sees the worker's own address.
+pub(super) async fn send_request(
+    role: RoleHandle,
+    request: TaskCertificateRequest,
+    is_direct: bool,
+) -> Result<TaskCertificate, Status> {
+    match role {
+        RoleHandle::Manager(manager) => {
+            Ok(manager.task_certificate(manager.node_id(), request).await?)
+        }
+        RoleHandle::Worker(worker) => {
+            let mut client = worker.assigned().wait_for_reporter().await.client;
+            if is_direct {
+                client = DispatcherClient::new(worker.dial_directly().await?)
+                    .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
+            }
+            let response = client.task_certificate(request_to(request)).await?;
+            parse_response(response.into_inner())
+        }
+    }
+}
+
+pub(super) async fn send_reports(
+    role: RoleHandle,
+    reports: Vec<TaskCertificateReport>,
+) -> Result<(), Status> {
+    match role {
+        RoleHandle::Manager(manager) => {
+            Ok(manager.report_certificates(manager.node_id(), reports).await?)
+        }
+        RoleHandle::Worker(worker) => {
+            let Reporter { mut client, session_id } = worker.assigned().wait_for_reporter().await;
+            let reports = reports.into_iter().map(report_to).collect();
+            let request = swarmkit::ReportCertificatesRequest { session_id, reports };
+            client.report_certificates(request).await.map(drop)
+        }
+    }
+}
+
+fn request_to(request: TaskCertificateRequest) -> swarmkit::TaskCertificateRequest {
     swarmkit::TaskCertificateRequest {
         task_id: request.task.to_string(),
         position: request.position.into(),
@@ -54,9 +99,7 @@ pub fn response_to(response: TaskCertificate) -> swarmkit::TaskCertificateRespon
     }
 }
 
-pub(super) fn parse_response(
-    response: swarmkit::TaskCertificateResponse,
-) -> Result<TaskCertificate, Status> {
+fn parse_response(response: swarmkit::TaskCertificateResponse) -> Result<TaskCertificate, Status> {
     let key = response.key.map(|key| Guarded::filled(key.len(), |room| room.copy_from_slice(&key)));
     Ok(TaskCertificate {
         serial: Serial::from_bytes(&response.serial).ok_or_else(|| invalid("serial number"))?,
@@ -69,7 +112,7 @@ pub(super) fn parse_response(
     })
 }
 
-pub(super) fn report_to(report: TaskCertificateReport) -> swarmkit::TaskCertificateReport {
+fn report_to(report: TaskCertificateReport) -> swarmkit::TaskCertificateReport {
     swarmkit::TaskCertificateReport {
         task_id: report.task.to_string(),
         position: report.position.into(),
