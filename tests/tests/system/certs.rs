@@ -1,14 +1,11 @@
 //! Certificates for workloads.
 
 mod api_port;
-mod api_port;
 mod authority;
 mod by_hand;
 mod files;
 mod servers;
-mod servers;
 mod shell;
-mod specs;
 mod specs;
 mod teams;
 mod verifiers;
