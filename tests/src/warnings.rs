@@ -58,6 +58,11 @@ pub const WARNINGS: &[Warning] = &[
         &["CofferRenewalsFail"],
         WORKLOAD_CA,
     ),
+    other(
+        "these services or volumes may still be using an expiring certificate",
+        &["CofferRenewalsFail"],
+        WORKLOAD_CA,
+    ),
     other("the signing CA for workloads {when}", &[], WORKLOAD_CA),
     other("a new root for workloads has been waiting for over a day", &[], WORKLOAD_CA),
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),

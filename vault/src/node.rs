@@ -358,7 +358,7 @@ impl Daemon {
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(WorkloadCa, Arc::clone(&manager)));
+        tokio::spawn(controllers::run(WorkloadCa::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
         tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));

@@ -589,7 +589,7 @@ pub struct CertAuthority {
     #[prost(uint64, tag = "6")]
     pub since_index: u64,
     #[prost(uint64, tag = "7")]
-    pub since_secs: u64,
+    pub changed_secs: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ca {
@@ -605,6 +605,8 @@ pub struct Ca {
     pub subject: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub expiry_secs: u64,
+    #[prost(uint64, tag = "7")]
+    pub start_secs: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CaReplacement {
@@ -755,8 +757,11 @@ pub struct CertReport {
     pub loaded_revision: u64,
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
+    /// Only in snapshots.
     #[prost(uint64, tag = "7")]
     pub at_secs: u64,
+    #[prost(bytes = "vec", optional, tag = "8")]
+    pub loaded: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseLevel {

@@ -1175,6 +1175,9 @@ pub struct TaskCertificateResponse {
     pub renew_in_secs: u64,
     #[prost(uint64, tag = "7")]
     pub expires_at_secs: u64,
+    /// Why a renewal that is due has failed. The roots are current nevertheless.
+    #[prost(string, optional, tag = "8")]
+    pub error: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportCertificatesRequest {

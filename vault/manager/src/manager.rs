@@ -32,7 +32,7 @@ mod services;
 pub mod stored_certificates;
 mod tokens;
 mod turns;
-mod workload;
+pub(crate) mod workload;
 
 use std::io;
 use std::path::Path;

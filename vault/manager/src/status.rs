@@ -70,7 +70,9 @@ impl From<CertError> for Status {
             CertError::Sign(error) => {
                 Self::failed_precondition(format!("{error}; see: coffer cert ca"))
             }
-            CertError::Value(_) | CertError::Key(_) => Self::unavailable(chain(&error)),
+            CertError::Value(_) | CertError::Key(_) | CertError::Clock => {
+                Self::unavailable(chain(&error))
+            }
         }
     }
 }

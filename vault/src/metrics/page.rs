@@ -368,7 +368,10 @@ fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
         "coffer_workload_renewals_failing",
         "Services and outside certificates whose renewal or reload has failed or is overdue.",
     );
-    text.gauge(family, count(troubles.failing.len() + troubles.overdue.len()));
+    text.gauge(
+        family,
+        count(troubles.failing.len() + troubles.unloaded.len() + troubles.overdue.len()),
+    );
 }
 
 fn warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {

@@ -1,6 +1,6 @@
 //! Tests that teams are kept apart, and that the audit log shows every certificate.
 
-use coffer_tests::wait_until;
+use coffer_tests::{Node, wait_until};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes, words};
 
@@ -40,4 +40,21 @@ fn teams_get_only_their_own_names_and_share() {
         let log = node.coffer(&query.concat()).assert_ok();
         expected.iter().all(|line| log.contains(line))
     });
+}
+
+#[test]
+fn refused_renewal_blocks_neither_new_tasks_nor_roots() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let run = |line: &str| node.coffer(&words(line)).succeeded();
+    let root = || node.coffer(&["cert", "roots"]).stdout.lines().nth(1).unwrap().to_owned();
+    run("cert profile update default --per-hour 1");
+    let create = words("service create -d --name web --cert web -- sh -c");
+    let script = "while sed -n 2p /run/secrets/web/ca.pem; do sleep 0.5; done";
+    node.coffer(&[&create[..], &[script]].concat()).assert_ok();
+    node.logs_with("web", &root());
+    run("cert renew -d web");
+    run("service scale web=2");
+    run("cert ca rotate --compromised -y -d");
+    node.logs_with("web", &root());
 }

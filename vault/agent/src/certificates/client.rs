@@ -48,6 +48,8 @@ pub(super) struct Fetched {
     pub set: Arc<CertificateSet>,
     pub revision: u64,
     pub renew_in: Duration,
+    /// Why the managers did not renew a certificate that is due.
+    pub error: Option<String>,
 }
 
 impl CertificateClient {
@@ -95,6 +97,7 @@ impl CertificateClient {
             set: set_of(&response, own_key.as_deref(), held).map_err(fault)?,
             revision: response.revision,
             renew_in: Duration::from_secs(response.renew_in_secs),
+            error: response.error,
         })
     }
 

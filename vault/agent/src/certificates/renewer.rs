@@ -204,8 +204,11 @@ impl Renewer {
         }
         for (at, response) in due.into_iter().zip(responses) {
             let request = &mut self.slots[at].request;
-            match switched.clone().and(response) {
-                Ok(fetched) => *request = Schedule::after(fetched.renew_in.max(RETRY_FIRST)),
+            let renewed = switched.clone().and(response).and_then(|fetched| {
+                fetched.error.map(Status::failed_precondition).map_or(Ok(fetched.renew_in), Err)
+            });
+            match renewed {
+                Ok(renew_in) => *request = Schedule::after(renew_in.max(RETRY_FIRST)),
                 Err(status) => {
                     let expiry = self.held[at].current.expires_at_secs;
                     let error = format!("cannot renew: {}", status.message());

@@ -96,6 +96,7 @@ pub fn response_to(response: TaskCertificate) -> swarmkit::TaskCertificateRespon
         revision: response.revision,
         renew_in_secs: response.renew_in_secs,
         expires_at_secs: response.expires_at_secs,
+        error: response.error,
     }
 }
 
@@ -109,6 +110,7 @@ fn parse_response(response: swarmkit::TaskCertificateResponse) -> Result<TaskCer
         revision: response.revision,
         renew_in_secs: response.renew_in_secs,
         expires_at_secs: response.expires_at_secs,
+        error: response.error,
     })
 }
 

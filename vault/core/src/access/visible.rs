@@ -101,6 +101,7 @@ impl Rights {
                 .min(facts.memory_used.max(facts.memory_budget));
         }
         facts.certificates.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
+        facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
         let (services, delivery) = (&mut facts.services, &mut facts.delivery);
         let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];

@@ -14,6 +14,14 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             format!("see why, and when they expire: coffer cert ps {first}"),
         ));
     }
+    if !troubles.unloaded.is_empty() {
+        let named = first_of(&troubles.unloaded, SERVICES_SHOWN);
+        all.push(warning(
+            false,
+            format!("these services or volumes may still be using an expiring certificate: {named}"),
+            "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
+        ));
+    }
     if !troubles.overdue.is_empty() {
         let names: Vec<_> = troubles.overdue.iter().map(|(_, name)| name.clone()).collect();
         let named = first_of(&names, CERTIFICATES_SHOWN);

@@ -104,11 +104,12 @@ impl State {
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
             CertAction::Advance(version) => {
-                let next = self.authority_at(version)?.advanced(stamp.index);
+                let next = self.authority_at(version)?.advanced(stamp.index, stamp.at.secs());
                 self.set_authority(stamp, next);
             }
             CertAction::Abort(version) => {
-                let next = self.authority_at(version)?.with_active_root_only(stamp.index);
+                let next =
+                    self.authority_at(version)?.with_active_root_only(stamp.index, stamp.at.secs());
                 self.set_authority(stamp, next);
             }
             CertAction::RequestCa(id, key) if self.workload.requested_key.is_none() => {
@@ -167,11 +168,7 @@ impl State {
                 request.names_text()
             ),
         );
-        let records = &mut self.workload_mut().records;
-        if let Some(replaced) = request.replaces {
-            records.update(replaced, |old| old.is_replaced = true);
-        }
-        records.insert(Record { index: stamp.index, ..record });
+        self.workload_mut().records.add(Record { index: stamp.index, ..record });
         Ok(())
     }
 

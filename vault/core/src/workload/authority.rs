@@ -20,6 +20,7 @@ pub struct Ca {
     /// For a root, its certificate signed by the previous root. Otherwise empty.
     pub cross: String,
     pub subject: String,
+    pub start_secs: u64,
     /// The earliest expiry in the chain.
     pub expiry_secs: u64,
 }
@@ -31,7 +32,6 @@ pub enum Phase {
     Distributing {
         next: ObjectId,
         since_index: u64,
-        since_secs: u64,
     },
     /// The new root signs, and the old one is still trusted.
     Reissuing,
@@ -46,6 +46,8 @@ pub struct Authority {
     pub phase: Phase,
     /// The log index of the last change.
     pub version: u64,
+    /// The time of the last change.
+    pub changed_secs: u64,
 }
 
 /// A new signing CA, possibly under a new root.
@@ -61,6 +63,10 @@ pub struct Replacement {
 }
 
 impl Ca {
+    pub fn is_valid_at(&self, now_secs: u64) -> bool {
+        (self.start_secs..self.expiry_secs).contains(&now_secs)
+    }
+
     pub fn is_root(&self) -> bool {
         self.id == self.root
     }
@@ -108,11 +114,13 @@ impl Authority {
         [&ca.certificate, root].concat()
     }
 
-    /// Returns whether the signing CA is past half of its life, and a new one would outlive it.
+    /// Returns whether the signing CA should be replaced: it is past half of its life and a new one
+    /// would outlive it, or it was created by a clock that has since been set back.
     pub fn is_signer_due(&self, now_secs: u64) -> bool {
-        let expiry_secs = self.signer().expiry_secs;
-        expiry_secs.saturating_sub(now_secs) < SIGNER_RENEWAL_SECS
-            && expiry_secs.max(now_secs) < self.root().expiry_secs
+        let (signer, root) = (self.signer(), self.root());
+        let is_old = signer.expiry_secs.saturating_sub(now_secs) < SIGNER_RENEWAL_SECS
+            && signer.expiry_secs < root.expiry_secs;
+        root.is_valid_at(now_secs) && (is_old || now_secs < signer.start_secs)
     }
 
     /// Returns the authority with a new signing CA. A new root starts a rotation.
@@ -120,11 +128,17 @@ impl Authority {
         current: Option<&Self>,
         new: &Replacement,
         version: u64,
-        now_secs: u64,
+        changed_secs: u64,
     ) -> Result<Self, AccessRefusal> {
         let (added, next) = (new.root.iter().chain([&new.signer]).cloned(), new.signer.id);
         let Some(current) = current.filter(|_| !new.is_immediate) else {
-            return Ok(Self { cas: added.collect(), active: next, phase: Phase::Stable, version });
+            return Ok(Self {
+                cas: added.collect(),
+                active: next,
+                phase: Phase::Stable,
+                version,
+                changed_secs,
+            });
         };
         if current.cas.len() >= CAS_MAX {
             return Err(RefusalKind::Full.because(format!(
@@ -133,31 +147,40 @@ impl Authority {
         }
         let (active, phase) = match (&new.root, current.phase) {
             (None, phase) => (next, phase),
-            (Some(_), Phase::Stable) => (
-                current.active,
-                Phase::Distributing { next, since_index: version, since_secs: now_secs },
-            ),
+            (Some(_), Phase::Stable) => {
+                (current.active, Phase::Distributing { next, since_index: version })
+            }
             (Some(_), Phase::Distributing { .. } | Phase::Reissuing) => {
                 return Err(RefusalKind::Invalid
                     .because("a root rotation is already in progress; see: coffer cert ca"));
             }
         };
-        Ok(Self { cas: current.cas.iter().cloned().chain(added).collect(), active, phase, version })
+        Ok(Self {
+            cas: current.cas.iter().cloned().chain(added).collect(),
+            active,
+            phase,
+            version,
+            changed_secs,
+        })
     }
 
     /// Returns the authority in the next phase.
-    pub(crate) fn advanced(&self, version: u64) -> Self {
+    pub(crate) fn advanced(&self, version: u64, changed_secs: u64) -> Self {
         match self.phase {
-            Phase::Distributing { next, .. } => {
-                Self { cas: self.cas.clone(), active: next, phase: Phase::Reissuing, version }
-            }
-            Phase::Reissuing | Phase::Stable => self.with_active_root_only(version),
+            Phase::Distributing { next, .. } => Self {
+                cas: self.cas.clone(),
+                active: next,
+                phase: Phase::Reissuing,
+                version,
+                changed_secs,
+            },
+            Phase::Reissuing | Phase::Stable => self.with_active_root_only(version, changed_secs),
         }
     }
 
-    pub(crate) fn with_active_root_only(&self, version: u64) -> Self {
+    pub(crate) fn with_active_root_only(&self, version: u64, changed_secs: u64) -> Self {
         let cas = self.cas.iter().filter(|ca| ca.root == self.signer().root).cloned().collect();
-        Self { cas, active: self.active, phase: Phase::Stable, version }
+        Self { cas, active: self.active, phase: Phase::Stable, version, changed_secs }
     }
 
     /// Returns whether a CA belongs to the root that is being distributed.

@@ -39,6 +39,8 @@ pub struct TaskCertificateReport {
 pub struct Holding {
     pub report: TaskCertificateReport,
     pub at_secs: u64,
+    /// The last certificate that the program started with or was notified of.
+    pub loaded: Option<Serial>,
 }
 
 /// A certificate that all tasks of a service receive.

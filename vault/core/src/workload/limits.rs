@@ -48,3 +48,8 @@ pub const SIGNER_WARN_SECS: u64 = 100 * DAY_SECS;
 pub const RELOAD_SECS: u64 = 5;
 /// How long a new root may be distributed before `coffer status` asks for a decision.
 pub const DISTRIBUTION_WARN_SECS: u64 = DAY_SECS;
+/// How long a rotation expects a task to make progress without an operator.
+pub const TASK_PROGRESS_SECS: u64 = 300;
+/// How long after its expiry `coffer status` warns about a certificate that a program may still be
+/// using. A program that works for longer than that rereads its files by itself.
+pub const UNLOADED_WARN_SECS: u64 = DAY_SECS;

@@ -12,9 +12,9 @@ use super::limits::{
     EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX,
     RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH, TENANT_RECORD_BYTES_MAX,
 };
-use super::request::CertificateRequest;
+use super::request::{CertificateRequest, Holder};
 use crate::access::{AccessRefusal, RefusalKind};
-use crate::id::ObjectId;
+use crate::id::{ObjectId, TaskId};
 
 /// The estimated memory of a record with its index entries, and of each name apart from its text.
 const RECORD_BYTES: usize = 640;
@@ -70,6 +70,23 @@ impl Record {
         self.request.names.iter().map(bytes).fold(RECORD_BYTES, usize::saturating_add)
     }
 
+    /// Returns the service and team that may drop this record when their quota is full. Otherwise,
+    /// a crash loop would block their renewals until its certificates had expired.
+    fn evictable_for(&self) -> impl Iterator<Item = String> {
+        let is_unused = self.is_replaced && self.revoked.is_none() && !self.is_archived;
+        let request = Some(&self.request).filter(|one| is_unused && one.holder.service().is_some());
+        let names = request
+            .into_iter()
+            .flat_map(|one| one.account().into_iter().chain([one.owner.clone()]));
+        names.filter(|name| !name.is_empty())
+    }
+
+    /// Returns the task and grant, if this is the latest certificate for a task's own key.
+    fn latest_of_task(&self) -> Option<(TaskId, ObjectId)> {
+        let Holder::Task { task, grant, .. } = self.request.holder else { return None };
+        (!self.is_replaced).then_some((task, grant))
+    }
+
     /// Returns the totals that the record counts toward, with their limits.
     fn totals(&self) -> Vec<(Total, usize)> {
         if self.is_archived {
@@ -81,6 +98,7 @@ impl Record {
             all.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
             all.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
         }
+        all.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
         all.push((Total::Unexpired, RECORD_BYTES_MAX));
         all
     }
@@ -94,6 +112,7 @@ enum Total {
     Tenants,
     Issuer(ObjectId),
     Of(String),
+    Evictable(String),
 }
 
 /// All records, with their indexes.
@@ -103,6 +122,9 @@ pub struct Records {
     unexpired: OrdSet<(u64, Serial)>,
     archived: OrdSet<(u64, Serial)>,
     revoked: OrdSet<Serial>,
+    /// The records that each service and team may drop, oldest first.
+    evictable: OrdMap<(String, u64), Serial>,
+    of_tasks: OrdMap<(TaskId, ObjectId), Serial>,
     bytes: OrdMap<Total, usize>,
 }
 
@@ -142,13 +164,49 @@ impl Records {
     /// Rejects a record that would exceed a quota.
     pub fn require_room(&self, record: &Record) -> Result<(), AccessRefusal> {
         let bytes = record.memory_bytes();
-        let is_full = |(total, max): &(Total, usize)| self.used(total).saturating_add(bytes) > *max;
+        let is_full = |(total, max): &(Total, usize)| {
+            let spare = if let Total::Of(name) = total {
+                self.used(&Total::Evictable(name.clone()))
+            } else {
+                0
+            };
+            self.used(total).saturating_sub(spare).saturating_add(bytes) > *max
+        };
         let Some((total, max)) = record.totals().into_iter().find(is_full) else { return Ok(()) };
         let name = if let Total::Of(name) = &total { name } else { "the cluster" };
         Err(RefusalKind::Full.because(format!(
             "{name} has too many unexpired certificates: their records fill the limit of {} MiB. Wait until some expire, and ask for shorter lifetimes",
             max >> 20
         )))
+    }
+
+    /// Adds a new certificate, marks the ones that it replaces, and evicts records to make room.
+    pub(crate) fn add(&mut self, record: Record) {
+        let previous = record.latest_of_task().and_then(|task| self.of_tasks.get(&task).copied());
+        for serial in record.request.replaces.into_iter().chain(previous) {
+            self.mark_replaced(serial);
+        }
+        let totals = record.totals();
+        self.insert(record);
+        for (total, max) in totals {
+            while self.used(&total) > max
+                && let Some(serial) = self.next_to_evict(&total)
+            {
+                self.remove(serial);
+            }
+        }
+    }
+
+    pub(crate) fn mark_replaced(&mut self, serial: Serial) {
+        self.update(serial, |record| record.is_replaced = true);
+    }
+
+    /// Marks the certificates of a task that is gone as replaced.
+    pub(crate) fn forget_task(&mut self, task: TaskId) {
+        let own = self.of_tasks.range((task, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == task);
+        for serial in own.map(|(_, serial)| *serial).collect::<Vec<_>>() {
+            self.mark_replaced(serial);
+        }
     }
 
     /// Adds a record, or replaces the one with the same serial number.
@@ -161,6 +219,9 @@ impl Records {
         let index = if record.is_archived { &mut self.archived } else { &mut self.unexpired };
         index.insert(record.position());
         self.revoked.extend(record.revoked.map(|_| record.serial));
+        self.evictable
+            .extend(record.evictable_for().map(|name| ((name, record.index), record.serial)));
+        self.of_tasks.extend(record.latest_of_task().map(|task| (task, record.serial)));
         self.by_serial.insert(record.serial, Arc::new(record));
     }
 
@@ -186,6 +247,12 @@ impl Records {
         }
     }
 
+    fn next_to_evict(&self, total: &Total) -> Option<Serial> {
+        let Total::Of(name) = total else { return None };
+        let mut own = self.evictable.range((name.clone(), 0)..=(name.clone(), u64::MAX));
+        own.next().map(|(_, serial)| *serial)
+    }
+
     fn next_to_archive(&self, now_secs: u64) -> Option<Serial> {
         let (expiry_secs, serial) = *self.unexpired.get_min()?;
         (expiry_secs < now_secs).then_some(serial)
@@ -208,6 +275,12 @@ impl Records {
                 0 => self.bytes.remove(&total),
                 left => self.bytes.insert(total, left),
             };
+        }
+        for name in record.evictable_for() {
+            self.evictable.remove(&(name, record.index));
+        }
+        if let Some(task) = record.latest_of_task() {
+            self.of_tasks.remove(&task);
         }
         self.by_serial.remove(&serial);
         self.unexpired.remove(&record.position());

@@ -5,6 +5,7 @@ mod rate;
 mod tasks;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use coffer_core::access::{AccessRefusal, RefusalKind, RequiredRight};
 use coffer_core::id::{ObjectId, ServiceId};
@@ -21,13 +22,16 @@ use coffer_os::{clock, counted_as, entropy};
 use coffer_pki::key::KeyError;
 use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
 use coffer_raft::View;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 pub use authority::CaChange;
 use authority::SignedCrls;
 use rate::SigningRates;
 pub use tasks::TaskCertificate;
+
+/// The clock error at which a manager stops signing. It is well below the shortest lifetime.
+pub(crate) const CLOCK_ERROR_MAX: Duration = Duration::from_mins(10);
 
 /// An error from an operation of the workload CA.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +44,8 @@ pub enum CertError {
     Key(#[from] KeyError),
     #[error(transparent)]
     Sign(#[from] SignError),
+    #[error("this manager's clock is far from the others', so it does not sign: see coffer status")]
+    Clock,
 }
 
 impl From<AccessRefusal> for CertError {
@@ -91,6 +97,8 @@ pub(super) struct Signing {
     rates: SigningRates,
     /// Held while a service's shared certificate is renewed, which all its tasks ask for at once.
     renewing: PerKey<Option<ServiceId>, Mutex<()>>,
+    /// Limits how many certificates are signed at once for the tasks of each team.
+    teams: PerKey<String, Semaphore>,
     creating: Mutex<()>,
     crls: Arc<Mutex<Option<SignedCrls>>>,
 }
@@ -213,6 +221,7 @@ impl Manager {
         request: &CertificateRequest,
         key: &SubjectKey,
     ) -> Result<Signed, CertError> {
+        self.require_agreed_clock()?;
         let (authority, now) = (authority_of(state)?, clock::now());
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.allow(request)?;
@@ -244,6 +253,10 @@ impl Manager {
         record.expiry_secs = leaf.not_after_secs;
         let (chain, roots) = (authority.chain(&leaf.pem, authority.signer()), authority.bundle());
         Ok(Signed { record, leaf: leaf.pem, chain, roots, is_shortened: leaf.is_shortened })
+    }
+
+    pub(crate) fn require_agreed_clock(&self) -> Result<(), CertError> {
+        if self.meters.clocks.is_outvoted(CLOCK_ERROR_MAX) { Err(CertError::Clock) } else { Ok(()) }
     }
 
     fn with_signer<T>(

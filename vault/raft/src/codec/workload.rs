@@ -32,7 +32,7 @@ pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
         CertAction::Renew(service) => Stored::Renew(service.to_string()),
         CertAction::Report(node, reports) => Stored::Report(stored::CertReports {
             node: node.to_string(),
-            reports: reports.iter().map(|report| report_to(report, 0)).collect(),
+            reports: reports.iter().map(report_to).collect(),
         }),
         CertAction::PutProfile(profile, seen) => Stored::PutProfile(profile_to(profile, *seen)),
         CertAction::RemoveProfile(name) => Stored::RemoveProfile(name.clone()),
@@ -113,8 +113,10 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
     let services = workload.services.iter().map(|(id, &ServiceRevision { changed, renewed })| {
         Part::Service(stored::CertRevision { service: id.to_string(), changed, renewed })
     });
-    let holdings =
-        workload.holdings.values().map(|one| Part::Holding(report_to(&one.report, one.at_secs)));
+    let holdings = workload.holdings.values().map(|one| {
+        let (at_secs, loaded) = (one.at_secs, one.loaded.map(serial_to));
+        Part::Holding(stored::CertReport { at_secs, loaded, ..report_to(&one.report) })
+    });
     let all = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
     all.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
 }
@@ -153,9 +155,10 @@ pub(super) fn restore(
                 .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
         }
         Part::Holding(report) => {
+            let loaded = report.loaded.as_deref().map(serial_from).transpose()?;
             let (at_secs, report) = (report.at_secs, report_from(report)?);
             let at = (report.task, report.position);
-            workload.holdings.insert(at, Arc::new(Holding { report, at_secs }));
+            workload.holdings.insert(at, Arc::new(Holding { report, at_secs, loaded }));
         }
     }
     Ok(())
@@ -273,43 +276,42 @@ fn authority_to(authority: &Authority) -> stored::CertAuthority {
         cas: authority.cas.iter().map(ca_to).collect(),
         active: authority.active.to_string(),
         version: authority.version,
+        changed_secs: authority.changed_secs,
         is_reissuing: authority.phase == Phase::Reissuing,
         ..stored::CertAuthority::default()
     };
-    if let Phase::Distributing { next, since_index, since_secs } = authority.phase {
-        (stored.next, stored.since_index, stored.since_secs) =
-            (Some(next.to_string()), since_index, since_secs);
+    if let Phase::Distributing { next, since_index } = authority.phase {
+        (stored.next, stored.since_index) = (Some(next.to_string()), since_index);
     }
     stored
 }
 
 fn authority_from(stored: stored::CertAuthority) -> Result<Authority, CodecError> {
-    let stored::CertAuthority { since_index, since_secs, version, .. } = stored;
+    let stored::CertAuthority { since_index, changed_secs, version, .. } = stored;
     let phase = match stored.next {
-        Some(next) => {
-            Phase::Distributing { next: ObjectId::parse(&next)?, since_index, since_secs }
-        }
+        Some(next) => Phase::Distributing { next: ObjectId::parse(&next)?, since_index },
         None if stored.is_reissuing => Phase::Reissuing,
         None => Phase::Stable,
     };
     let cas = stored.cas.into_iter().map(ca_from).collect::<Result<_, _>>()?;
-    let authority = Authority { cas, active: ObjectId::parse(&stored.active)?, phase, version };
+    let authority =
+        Authority { cas, active: ObjectId::parse(&stored.active)?, phase, version, changed_secs };
     valid("authority", Some(authority).filter(Authority::is_complete))
 }
 
 fn ca_to(ca: &Ca) -> stored::Ca {
-    let Ca { id, root, certificate, cross, subject, expiry_secs } = ca.clone();
+    let Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca.clone();
     let (id, root) = (id.to_string(), root.to_string());
-    stored::Ca { id, root, certificate, cross, subject, expiry_secs }
+    stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs }
 }
 
 fn ca_from(ca: stored::Ca) -> Result<Ca, CodecError> {
-    let stored::Ca { id, root, certificate, cross, subject, expiry_secs } = ca;
+    let stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca;
     let (id, root) = (ObjectId::parse(&id)?, ObjectId::parse(&root)?);
-    Ok(Ca { id, root, certificate, cross, subject, expiry_secs })
+    Ok(Ca { id, root, certificate, cross, subject, start_secs, expiry_secs })
 }
 
-fn report_to(report: &TaskCertificateReport, at_secs: u64) -> stored::CertReport {
+fn report_to(report: &TaskCertificateReport) -> stored::CertReport {
     stored::CertReport {
         task: report.task.to_string(),
         position: report.position.into(),
@@ -317,7 +319,7 @@ fn report_to(report: &TaskCertificateReport, at_secs: u64) -> stored::CertReport
         revision: report.revision,
         loaded_revision: report.loaded_revision,
         error: report.error.clone(),
-        at_secs,
+        ..stored::CertReport::default()
     }
 }
 

@@ -39,6 +39,7 @@ fn failed_renewal_and_exposed_ca_are_reported() {
 #[test]
 fn workload_ca_renews_itself_and_warns_of_expiry() {
     const OVERDUE: &str = "expire soon and have not been renewed";
+    const UNLOADED: &str = "may still be using an expiring certificate";
     const STALLED: &str = "a new root for workloads has been waiting";
     const EXPIRING: &str = "the signing CA for workloads";
     let Some([node]) = with_clocks::<1>() else { return };
@@ -46,8 +47,13 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     run(&node, "swarm init");
     let issue = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
     run(&node, &issue);
+    run(&node, "service create --name api --cert tls -- sleep 1000");
+    wait_until("the node reports", || run(&node, "cert ps api").contains("loaded"));
     run(&node, "cert ca rotate --root -d");
     faketime::step(&node, 6 * DAY);
+    wait_for_warning(UNLOADED, &[&one]);
+    run(&node, "service rm api");
+    wait_until_cleared(UNLOADED, &[&one]);
     wait_for_warning(OVERDUE, &[&one]);
     wait_for_warning(STALLED, &[&one]);
     run(&node, &issue);
@@ -64,4 +70,21 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     wait_for_warning(EXPIRING, &[&one]);
     run(&node, "cert ca rotate --root");
     wait_until_cleared(EXPIRING, &[&one]);
+
+    // If that date was a mistake, the new root is not valid yet, and can be replaced.
+    faketime::step(&node, 200 * DAY);
+    wait_until("the root is not valid yet", || node.coffer(&words(&issue)).code == Some(1));
+    run(&node, "cert ca rotate --compromised -y -d");
+    run(&node, &issue);
+}
+
+#[test]
+fn manager_with_a_wrong_clock_does_not_sign() {
+    let Some(nodes) = with_clocks::<3>() else { return };
+    let _all = form(&nodes, &[]);
+    let issue = format!("cert issue --force -o {} web", nodes[0].scratch().path("tls").display());
+    run(&nodes[2], &issue);
+    faketime::step(&nodes[2], -1_800);
+    wait_until("the manager refuses", || nodes[2].coffer(&words(&issue)).stderr.contains("clock"));
+    run(&nodes[0], &issue);
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use super::TaskCertificateState;
 use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
 use crate::state::State;
-use crate::workload::limits::{DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS};
+use crate::workload::limits::{
+    DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS, TASK_PROGRESS_SECS, UNLOADED_WARN_SECS,
+};
 use crate::workload::{Authority, Holder, Phase, Record};
 
 /// The shortest prefix that may stand for a serial number. It bounds the work of a lookup.
@@ -58,6 +60,8 @@ pub struct Blocker {
 pub struct CertificateTroubles {
     /// The services with a failed or overdue renewal, or a failed notification.
     pub failing: Vec<String>,
+    /// The services whose programs were not told of a renewal, and whose old certificate expires.
+    pub unloaded: Vec<String>,
     /// The scope and first name of each overdue certificate that is held outside the cluster.
     pub overdue: Vec<(String, String)>,
     /// The time that the signing CA has left, if that is short.
@@ -119,7 +123,8 @@ impl State {
     /// Returns what the current phase of a root rotation is waiting for. It visits every task and
     /// record.
     pub fn rotation_blockers(&self, now_secs: u64) -> BTreeSet<Blocker> {
-        let phase = self.workload.authority.as_ref().map_or(Phase::Stable, |one| one.phase);
+        let rotating = self.workload.authority.as_deref().filter(|one| one.phase != Phase::Stable);
+        let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
         let is_old = |record: &&Arc<Record>| {
             let status = self.certificate_status(record, now_secs);
             let is_accepted = status.is_in_use() || status == CertificateStatus::Replaced;
@@ -127,9 +132,7 @@ impl State {
                 && (phase != Phase::Reissuing || !self.workload.is_under_active_root(record))
         };
         let mut old = self.workload.records.after(None).filter(is_old).peekable();
-        if phase == Phase::Stable || old.peek().is_none() {
-            return BTreeSet::new();
-        }
+        let has_old = old.peek().is_some();
         let mut counts = BTreeMap::<_, usize>::new();
         for request in old.map(|one| &one.request).filter(|one| one.holder.service().is_none()) {
             let count = counts.entry((request.scope(), request.holder_name())).or_default();
@@ -141,7 +144,12 @@ impl State {
             Blocker { needs_operator: true, scope: scope.to_owned(), text }
         });
         let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
-        tasks.filter_map(|one| self.task_blocker(&one, phase, now_secs)).chain(outside).collect()
+        let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
+        let tasks = tasks.filter_map(|one| self.task_blocker(&one, phase, now_secs));
+        let tasks =
+            tasks.map(|one| Blocker { needs_operator: one.needs_operator || is_late, ..one });
+        // Once the old root has no valid certificate left, an operator has nothing to protect.
+        tasks.filter(|one| has_old || !one.needs_operator).chain(outside).collect()
     }
 
     fn task_blocker(
@@ -194,16 +202,28 @@ impl State {
             one.holding.is_some_and(|holding| !holding.report.error.is_empty())
                 || one.record.is_some_and(|record| record.is_overdue(now_secs))
         };
-        let failing =
-            self.services.iter().filter(|one| self.task_certificates(one).any(is_failing));
+        let is_unloaded = |one: TaskCertificateState<'_>| {
+            let holding = one.holding.filter(|holding| holding.loaded != holding.report.serial);
+            holding.and_then(|holding| self.workload.certificate(holding.loaded?)).is_some_and(
+                |old| {
+                    old.is_overdue(now_secs)
+                        && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
+                },
+            )
+        };
+        let services = |is_so: &dyn Fn(TaskCertificateState<'_>) -> bool| {
+            let found = self.services.iter().filter(|one| self.task_certificates(one).any(is_so));
+            found.map(|service| service.spec.name.to_string()).collect()
+        };
         let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
         CertificateTroubles {
-            failing: failing.map(|service| service.spec.name.to_string()).collect(),
+            failing: services(&is_failing),
+            unloaded: services(&is_unloaded),
             overdue: self.overdue_outside(now_secs),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
             is_ca_known_to_former: self.is_known_to_former(authority),
-            is_rotation_stalled: matches!(authority.phase, Phase::Distributing { since_secs, .. }
-                if now_secs.saturating_sub(since_secs) > DISTRIBUTION_WARN_SECS),
+            is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
+                && now_secs.saturating_sub(authority.changed_secs) > DISTRIBUTION_WARN_SECS,
         }
     }
 

@@ -175,12 +175,6 @@ impl State {
         let latest = if grant.per == Per::Task { asked.held } else { shared.map(|one| one.serial) };
         let record = latest.and_then(|serial| self.workload.certificate(serial));
         let record = record.filter(|record| record.request.holder == holder);
-        if let Some(record) = record.filter(|one| self.workload.is_fresh(one, now_secs)).cloned() {
-            return Ok(match shared.filter(|_| asked.held != latest) {
-                Some(shared) => TaskCertificatePlan::Share(record, Arc::clone(shared)),
-                None => TaskCertificatePlan::Keep(record),
-            });
-        }
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
             Per::Task => self.variables_of(task, asked.address),
@@ -192,10 +186,46 @@ impl State {
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
             ..grant.request(&profile, holder, variables)?
         };
+        let is_fresh = |one: &&Arc<Record>| {
+            self.workload.is_fresh(one, now_secs) && one.request.names == request.names
+        };
+        if let Some(record) = record.filter(is_fresh).cloned() {
+            return Ok(match shared.filter(|_| asked.held != latest) {
+                Some(shared) => TaskCertificatePlan::Share(record, Arc::clone(shared)),
+                None => TaskCertificatePlan::Keep(record),
+            });
+        }
         Ok(match grant.per {
             Per::Service => TaskCertificatePlan::Generate(request, grant.key_type),
             Per::Task => TaskCertificatePlan::Sign(request),
         })
+    }
+
+    /// Decides what a task gets when a renewal was refused. It keeps its certificate, so that it
+    /// still receives the current roots. A new task gets the shared one while that is allowed.
+    pub fn plan_after_refusal(
+        &self,
+        node: NodeId,
+        asked: &TaskCertificateRequest,
+        now_secs: u64,
+    ) -> Option<TaskCertificatePlan> {
+        let (_, task) = self.task_on(node, asked.task).ok()?;
+        let grant = self.grant_at(task, asked.position)?;
+        if let Some(held) = asked.held {
+            let record = self.workload.certificate(held)?;
+            let is_its = record.request.holder == holder_of(task, grant);
+            return is_its.then(|| TaskCertificatePlan::Keep(Arc::clone(record)));
+        }
+        let Ok(TaskCertificatePlan::Generate(request, _)) =
+            self.plan_task_certificate(node, asked, now_secs)
+        else {
+            return None;
+        };
+        let shared = self.workload.shared.get(&(task.service, grant.digest()))?;
+        let record = self.workload.certificate(shared.serial)?;
+        self.workload.profile(&request.profile).ok()?.allow(&record.request).ok()?;
+        let is_valid = self.certificate_status(record, now_secs).is_in_use();
+        is_valid.then(|| TaskCertificatePlan::Share(Arc::clone(record), Arc::clone(shared)))
     }
 
     /// A worker reports its own hostname, so only a confirmed one may enter a certificate.
@@ -257,7 +287,10 @@ impl State {
         for report in reports {
             let Some(report) = self.filter_certificate_report(node, report) else { continue };
             let key = (report.task, report.position);
-            let holding = Holding { report, at_secs: stamp.at.secs() };
+            let before = self.workload.holdings.get(&key).and_then(|known| known.loaded);
+            let is_loaded = report.loaded_revision >= report.revision;
+            let loaded = before.filter(|_| !is_loaded).or(report.serial);
+            let holding = Holding { report, at_secs: stamp.at.secs(), loaded };
             self.workload_mut().holdings.insert(key, Arc::new(holding));
         }
     }
@@ -299,8 +332,11 @@ impl State {
             (self.certificate_grants(id), self.services.get(id.object()).is_some());
         let workload = self.workload_mut();
         let own = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == id);
-        let unused = own.filter(|(at, _)| !needed.contains(&at.1)).map(|(at, one)| (*at, one.key));
-        for (at, key) in unused.collect::<Vec<_>>() {
+        let unused = own
+            .filter(|(at, _)| !needed.contains(&at.1))
+            .map(|(at, one)| (*at, one.key, one.serial));
+        for (at, key, serial) in unused.collect::<Vec<_>>() {
+            workload.records.mark_replaced(serial);
             workload.shared.remove(&at);
             workload.keys.remove(&key);
         }
@@ -310,6 +346,7 @@ impl State {
     }
 
     pub(in crate::state) fn forget_holdings(&mut self, task: TaskId) {
+        self.workload_mut().records.forget_task(task);
         let own = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
         for key in own.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.workload_mut().holdings.remove(&key);

@@ -58,6 +58,7 @@ impl Manager {
         state: &State,
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
+        self.require_agreed_clock()?;
         let current = state.workload().authority.as_deref();
         let (phase, version) = current.map_or((Phase::Stable, 0), |one| (one.phase, one.version));
         let refuse = |why: &str| Err(invalid(format!("{why}; see: coffer cert ca")).into());
@@ -235,12 +236,12 @@ impl Manager {
 }
 
 fn can_sign(state: &State, ca: &Ca) -> bool {
-    state.workload().keys.contains_key(&ca.id) && clock::now().secs() < ca.expiry_secs
+    state.workload().keys.contains_key(&ca.id) && ca.is_valid_at(clock::now().secs())
 }
 
 fn describe(id: ObjectId, root: ObjectId, certificate: String) -> Result<Ca, CertError> {
     let summary = Summary::of_pem(&certificate)
         .ok_or_else(|| invalid("cannot parse the CA's certificate"))?;
-    let (subject, expiry_secs) = (summary.subject, summary.not_after_secs);
-    Ok(Ca { id, root, certificate, cross: String::new(), subject, expiry_secs })
+    let Summary { subject, not_before_secs: start_secs, not_after_secs: expiry_secs, .. } = summary;
+    Ok(Ca { id, root, certificate, cross: String::new(), subject, start_secs, expiry_secs })
 }

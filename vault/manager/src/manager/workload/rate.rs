@@ -8,8 +8,7 @@ use coffer_core::time::Timestamp;
 use coffer_core::workload::{CertificateRequest, Holder};
 use parking_lot::Mutex;
 
-const SECOND_NS: u64 = 1_000_000_000;
-const HOUR_NS: u64 = 3_600 * SECOND_NS;
+const HOUR_NS: u64 = 3_600 * 1_000_000_000;
 
 #[derive(Default)]
 pub(super) struct SigningRates(Mutex<Allowances>);
@@ -46,10 +45,9 @@ impl SigningRates {
         // The upper bound matters after the clock was set back.
         *at_ns = (*at_ns).clamp(now_ns, now_ns + HOUR_NS);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
-        if let Some(wait_ns @ 1..) = next_ns.checked_sub(now_ns + HOUR_NS) {
+        if next_ns > now_ns + HOUR_NS {
             return Err(RefusalKind::Full.because(format!(
-                "{holder} has reached the limit of {per_hour} certificates per hour: try again in {} s, or raise --per-hour in profile {profile}",
-                wait_ns.div_ceil(SECOND_NS)
+                "{holder} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
             )));
         }
         *at_ns = next_ns;

@@ -11,8 +11,12 @@ use coffer_memory::Guarded;
 use coffer_os::{clock, entropy};
 use coffer_pki::workload::{Csr, KeyType, NewKey, Serial};
 use coffer_raft::Freshness;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{CertError, Manager, Refusal, authority_of, invalid, retrying};
+use super::{CallError, CertError, Manager, Refusal, authority_of, invalid, retrying};
+
+/// The number of one team's certificates that are being signed or recorded at once.
+const TEAM_SIGNATURES_MAX: usize = 8;
 
 /// The current certificate of a task.
 pub struct TaskCertificate {
@@ -26,20 +30,25 @@ pub struct TaskCertificate {
     pub revision: u64,
     pub renew_in_secs: u64,
     pub expires_at_secs: u64,
+    /// Why a renewal that is due has failed. The roots are current nevertheless.
+    pub error: Option<String>,
 }
 
 impl TaskCertificate {
     fn of(state: &State, record: &Record, leaf: Option<&str>) -> Result<Self, CertError> {
         let authority = authority_of(state)?;
-        let issuer = authority.ca(record.issuer).ok_or(Refusal::NumberTaken)?;
+        let issuer = authority.ca(record.issuer).ok_or(Refusal::NumberTaken);
         Ok(Self {
             serial: record.serial,
-            chain: leaf.map(|leaf| authority.chain(leaf, issuer)),
+            chain: leaf
+                .map(|leaf| issuer.map(|issuer| authority.chain(leaf, issuer)))
+                .transpose()?,
             key: None,
             roots: authority.bundle(),
             revision: state.index(),
             renew_in_secs: record.renewal_window().start.saturating_sub(clock::now().secs()).max(1),
             expires_at_secs: record.expiry_secs,
+            error: None,
         })
     }
 }
@@ -51,7 +60,22 @@ impl Manager {
         node: NodeId,
         request: TaskCertificateRequest,
     ) -> Result<TaskCertificate, CertError> {
-        retrying(|| self.try_task_certificate(node, request.clone())).await
+        let error = match retrying(|| self.try_task_certificate(node, request.clone())).await {
+            Err(
+                error @ (CertError::Sign(_)
+                | CertError::Call(CallError::Refused(Refusal::Access(_)))),
+            ) => error,
+            other => return other,
+        };
+        let state = self.consensus.view().state;
+        let Some(plan) = state.plan_after_refusal(node, &request, clock::now().secs()) else {
+            return Err(error);
+        };
+        Ok(TaskCertificate {
+            error: Some(error.to_string()),
+            renew_in_secs: 0,
+            ..self.respond(&state, plan, None)?
+        })
     }
 
     async fn try_task_certificate(
@@ -65,6 +89,7 @@ impl Manager {
         let (mut state, mut leaf) = (self.workload_view().await?.state, None);
         match plan(&state, &asked)? {
             TaskCertificatePlan::Sign(request) => {
+                let _turn = self.team_turn(&request).await;
                 let csr = Csr::parse(&asked.csr).map_err(invalid)?;
                 let signed = self.sign_certificate(&state, &request, &csr.key)?;
                 (asked.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
@@ -75,19 +100,33 @@ impl Manager {
                 let _alone = renewing.lock().await;
                 state = self.consensus.view().state;
                 if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &asked)? {
+                    let _turn = self.team_turn(&request).await;
                     state = self.commit(self.generate_shared(&state, &request, key_type)?).await?;
                 }
             }
             TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => {}
         }
         // Plan again, so that the response is valid as of the revision that it carries.
-        match plan(&state, &asked)? {
-            TaskCertificatePlan::Keep(record) => {
-                TaskCertificate::of(&state, &record, leaf.as_deref())
-            }
+        self.respond(&state, plan(&state, &asked)?, leaf.as_deref())
+    }
+
+    async fn team_turn(&self, request: &CertificateRequest) -> Option<OwnedSemaphorePermit> {
+        let team =
+            self.signing.teams.of(request.owner.clone(), || Semaphore::new(TEAM_SIGNATURES_MAX));
+        team.acquire_owned().await.ok()
+    }
+
+    fn respond(
+        &self,
+        state: &State,
+        plan: TaskCertificatePlan,
+        leaf: Option<&str>,
+    ) -> Result<TaskCertificate, CertError> {
+        match plan {
+            TaskCertificatePlan::Keep(record) => TaskCertificate::of(state, &record, leaf),
             TaskCertificatePlan::Share(record, shared) => Ok(TaskCertificate {
-                key: Some(self.open_shared_key(&state, shared.key)?),
-                ..TaskCertificate::of(&state, &record, Some(&shared.leaf))?
+                key: Some(self.open_shared_key(state, shared.key)?),
+                ..TaskCertificate::of(state, &record, Some(&shared.leaf))?
             }),
             TaskCertificatePlan::Sign(_) | TaskCertificatePlan::Generate(..) => {
                 Err(Refusal::NumberTaken.into())

@@ -67,7 +67,7 @@ fn profile() -> Profile {
 
 fn ca(n: u8) -> Ca {
     let (certificate, cross, subject) = ("pem".into(), "cross".into(), "CN=ca".into());
-    Ca { id: id(n), root: id(1), certificate, cross, subject, expiry_secs: 9 }
+    Ca { id: id(n), root: id(1), certificate, cross, subject, start_secs: 8, expiry_secs: 9 }
 }
 
 fn shared() -> SharedCertificate {
@@ -117,13 +117,16 @@ fn certificate_commands_round_trip() {
 
 #[test]
 fn certificate_state_is_restored_from_a_snapshot() {
-    for phase in [
-        Phase::Stable,
-        Phase::Reissuing,
-        Phase::Distributing { next: id(3), since_index: 1, since_secs: 2 },
-    ] {
-        let authority =
-            Authority { cas: vec![ca(1), ca(2), ca(3)], active: id(2), phase, version: 3 };
+    for phase in
+        [Phase::Stable, Phase::Reissuing, Phase::Distributing { next: id(3), since_index: 1 }]
+    {
+        let authority = Authority {
+            cas: vec![ca(1), ca(2), ca(3)],
+            active: id(2),
+            phase,
+            version: 3,
+            changed_secs: 2,
+        };
         let mut builder = StateBuilder::default();
         let workload = builder.workload();
         *workload = Workload {
@@ -145,9 +148,10 @@ fn certificate_state_is_restored_from_a_snapshot() {
         workload.records.insert(record(2, Holder::Acme { key: id(1), account: id(2) }));
         workload.shared.insert((service, grant), Arc::new(shared()));
         workload.services.insert(service, ServiceRevision { changed: 2, renewed: 1 });
-        workload
-            .holdings
-            .insert((id(7).into(), 1), Arc::new(Holding { report: report(), at_secs: 9 }));
+        workload.holdings.insert(
+            (id(7).into(), 1),
+            Arc::new(Holding { report: report(), at_secs: 9, loaded: Some(serial(2)) }),
+        );
         let (state, mut restoring) = (builder.finish(), StateBuilder::default());
         records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
         assert_eq!(restoring.finish().workload(), state.workload());

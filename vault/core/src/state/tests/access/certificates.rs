@@ -75,6 +75,7 @@ impl World {
             certificate: id.into(),
             cross: String::new(),
             subject: id.into(),
+            start_secs: 0,
             expiry_secs: 52 * WEEK,
         };
         let (root, signer) = (ca(name), ca(&format!("{name}-signer")));
@@ -298,4 +299,34 @@ fn renewals_spread_between_half_and_two_thirds() {
         per_hour[usize::try_from(window.start / 3_600).unwrap()] += 1;
     }
     assert!(per_hour.iter().all(|count| *count < 600), "{per_hour:?}");
+}
+
+#[test]
+fn crash_loop_evicts_only_its_own_replaced_records() {
+    let mut world =
+        World::with_ca().running(CertificateGrant { per: Per::Task, ..from("default") });
+    let mut request = world.due(None, 0).unwrap();
+    request.names = vec![Name::parse(&vec!["a".repeat(60); 4].join(".")).unwrap(); 100];
+    let (healthy, record) = (world.deliver().unwrap(), world.sign(request));
+    let mut records = world.state.workload().records.clone();
+    for index in 1_000..2_000 {
+        let (mut record, id) = (record.clone(), id_of(&format!("task-{index}")).into());
+        let Holder::Task { task, .. } = &mut record.request.holder else { unreachable!() };
+        *task = id;
+        records.require_room(&record).unwrap();
+        records.add(Record { serial: serial(index), index, ..record });
+        records.forget_task(id);
+    }
+    let kept = [healthy, serial(1_000), serial(1_999)].map(|one| records.get(one).is_some());
+    assert_eq!(kept, [true, false, true]);
+}
+
+#[test]
+fn silent_task_is_eventually_left_to_the_operator() {
+    let mut world = World::with_ca().running(from("default"));
+    world.deliver();
+    world.new_root("second");
+    let needs_operator =
+        |now_secs| world.state.rotation_blockers(now_secs).first().unwrap().needs_operator;
+    assert_eq!([60, 600].map(needs_operator), [false, true]);
 }
