@@ -2,7 +2,7 @@
 //! public key can never be mistaken for a shared secret. Keys and key URLs in a token's header are
 //! ignored.
 
-mod json;
+pub(crate) mod json;
 mod keys;
 
 use std::borrow::Cow;

@@ -14,6 +14,7 @@
 )]
 
 pub mod access_token;
+pub mod acme;
 mod authority;
 pub mod base36;
 mod certificate;

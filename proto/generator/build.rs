@@ -9,6 +9,7 @@ use tonic_prost_build::FileDescriptorSet;
 
 const FILES: &[&str] = &[
     "coffer/v1/access.proto",
+    "coffer/v1/acme.proto",
     "coffer/v1/audit.proto",
     "coffer/v1/policy.proto",
     "coffer/v1/control.proto",

@@ -2,6 +2,7 @@
 //! converts the request, delegates the work, and converts the result. Docker's clients reach the
 //! same methods through the `coffer-docker` crate.
 
+mod acme;
 mod admission;
 mod authorize;
 mod authorize_node;

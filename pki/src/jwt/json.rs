@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 /// Parses an object, rejecting duplicate keys at any depth.
-pub(super) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
+pub(crate) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
     let value: Value = serde_json::from_slice(bytes).ok()?;
     let is_whole = members_written(bytes) == members_read(&value);
     if let (Value::Object(object), true) = (value, is_whole) { Some(object) } else { None }

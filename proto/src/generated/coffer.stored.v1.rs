@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -180,6 +180,8 @@ pub mod command {
         ReportVolumes(super::NodeVolumes),
         #[prost(message, tag = "180")]
         Cert(super::CertAction),
+        #[prost(message, tag = "165")]
+        Acme(super::AcmeAction),
     }
 }
 /// The caller that requested a command. Absent for the daemon's own commands.
@@ -762,6 +764,182 @@ pub struct CertReport {
     pub at_secs: u64,
     #[prost(bytes = "vec", optional, tag = "8")]
     pub loaded: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+/// ACME. `coffer_core::acme` describes the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeAction {
+    #[prost(oneof = "acme_action::Action", tags = "1, 2, 3")]
+    pub action: ::core::option::Option<acme_action::Action>,
+}
+/// Nested message and enum types in `AcmeAction`.
+pub mod acme_action {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        CreateKey(super::NewAcmeKey),
+        #[prost(string, tag = "2")]
+        RemoveKey(::prost::alloc::string::String),
+        #[prost(message, tag = "3")]
+        Client(super::AcmeChange),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmePart {
+    #[prost(oneof = "acme_part::Part", tags = "1, 2, 3, 4")]
+    pub part: ::core::option::Option<acme_part::Part>,
+}
+/// Nested message and enum types in `AcmePart`.
+pub mod acme_part {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Part {
+        #[prost(string, tag = "1")]
+        Salt(::prost::alloc::string::String),
+        #[prost(message, tag = "2")]
+        Key(super::AcmeKey),
+        #[prost(message, tag = "3")]
+        Account(super::AcmeAccount),
+        #[prost(message, tag = "4")]
+        Order(super::AcmeOrder),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NewAcmeKey {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<AcmeKey>,
+    #[prost(message, optional, tag = "2")]
+    pub secret: ::core::option::Option<Sealed>,
+    #[prost(string, tag = "3")]
+    pub salt: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeKey {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub profile: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub service: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub dns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub ip: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "6")]
+    pub uses_max: u32,
+    #[prost(string, optional, tag = "7")]
+    pub creator: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub creator_id: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "9")]
+    pub uses: u32,
+    #[prost(uint64, tag = "10")]
+    pub expiry_secs: u64,
+    #[prost(message, repeated, tag = "11")]
+    pub spent: ::prost::alloc::vec::Vec<AcmeNonce>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeNonce {
+    #[prost(fixed64, tag = "1")]
+    pub at_nanos: u64,
+    #[prost(fixed64, tag = "2")]
+    pub random: u64,
+}
+/// A step sets only those fields of an account or order that the request determines.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeChange {
+    #[prost(string, tag = "1")]
+    pub account: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub signer: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "3")]
+    pub nonce: ::core::option::Option<AcmeNonce>,
+    #[prost(oneof = "acme_change::Step", tags = "4, 5, 6, 7, 8, 9, 10")]
+    pub step: ::core::option::Option<acme_change::Step>,
+}
+/// Nested message and enum types in `AcmeChange`.
+pub mod acme_change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "4")]
+        Register(super::AcmeAccount),
+        #[prost(message, tag = "5")]
+        SetContacts(super::AcmeAccount),
+        #[prost(message, tag = "6")]
+        Deactivate(super::Blank),
+        #[prost(message, tag = "7")]
+        ChangeKey(super::AcmePublicKey),
+        #[prost(message, tag = "8")]
+        Order(super::AcmeOrder),
+        #[prost(message, tag = "9")]
+        DeactivateAuthorization(super::AcmeAuthorization),
+        #[prost(message, tag = "10")]
+        Finalize(super::AcmeCertificate),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeAccount {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub external_key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub key: ::core::option::Option<AcmePublicKey>,
+    #[prost(string, repeated, tag = "4")]
+    pub contacts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "5")]
+    pub is_deactivated: bool,
+    #[prost(uint64, tag = "6")]
+    pub expiry_secs: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmePublicKey {
+    #[prost(string, tag = "1")]
+    pub algorithm: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeOrder {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub identifiers: ::prost::alloc::vec::Vec<AcmeIdentifier>,
+    #[prost(uint64, optional, tag = "3")]
+    pub not_after_secs: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "4")]
+    pub profile: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub replaces: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "6")]
+    pub account: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "7")]
+    pub expiry_secs: u64,
+    #[prost(bytes = "vec", tag = "8")]
+    pub deactivated: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, optional, tag = "9")]
+    pub chain: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeIdentifier {
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeAuthorization {
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub position: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeCertificate {
+    #[prost(string, tag = "1")]
+    pub order: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<CertRecord>,
+    #[prost(string, tag = "3")]
+    pub chain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseLevel {
@@ -2380,7 +2558,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 165"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2437,6 +2615,8 @@ pub mod snapshot_record {
         CanaryAuthor(super::CanaryAuthor),
         #[prost(message, tag = "180")]
         Workload(super::WorkloadPart),
+        #[prost(message, tag = "165")]
+        Acme(super::AcmePart),
     }
 }
 /// The subject that started an object's running canary.

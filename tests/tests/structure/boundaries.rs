@@ -12,6 +12,8 @@ const EDGES: &[&str] = &[
     "tests/tests/system/access/calls.rs",
     "tests/tests/system/access/noisy_neighbor.rs",
     "tests/tests/system/certs/files.rs",
+    "tests/tests/system/certs/acme_protocol.rs",
+    "vault/acme/",
     "vault/agent/src/assignments.rs",
     "vault/agent/src/certificates/wire.rs",
     "vault/agent/src/handed_over_task.rs",

@@ -26,8 +26,9 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 9] = [
+const PROTO_FILES: [&str; 10] = [
     "proto/proto/coffer/v1/access.proto",
+    "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/peers.proto",

@@ -7,7 +7,7 @@ const LAYERS: &[&[&str]] = &[
     &["pki", "proto", "vault/memory", "vault/patches/base2histogram"],
     &["vault/core"],
     &["fusefs", "vault/http", "vault/os", "vault/service-spec"],
-    &["ctl", "vault/compat/docker", "vault/runner", "vault/storage", "vault/tls"],
+    &["ctl", "vault/acme", "vault/compat/docker", "vault/runner", "vault/storage", "vault/tls"],
     &["vault/audit"],
     &["vault/raft"],
     &["vault/manager"],

@@ -108,6 +108,7 @@ impl Record {
             None if !self.versions.is_empty() => "canary",
             None if is_about("issued certificate") => "certificate issued",
             None if is_about("revoked certificate") => "certificate revoked",
+            None if is_about("ACME account") => "ACME account",
             None if is_about("workload CA") => "workload CA",
             None if self.issued.is_empty() => "audit",
             None => "certificate issued",

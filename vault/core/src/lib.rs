@@ -15,6 +15,7 @@
 )]
 
 pub mod access;
+pub mod acme;
 pub mod audit;
 pub mod cluster;
 pub mod feature;

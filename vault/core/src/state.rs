@@ -17,6 +17,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::access::{Policy, SubjectName};
+use crate::acme::Acme;
 use crate::cluster::Cluster;
 use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::settings::SettingsChange;
@@ -42,6 +43,7 @@ use crate::time::Timestamp;
 use crate::workload::Workload;
 
 mod access;
+mod acme;
 mod act;
 mod api_port;
 mod audit;
@@ -71,6 +73,7 @@ mod tokens;
 mod volumes;
 mod workload;
 
+pub use acme::{AcmePlan, AcmeSender};
 pub use cost::COST_MAX;
 pub use effects::{Effect, Effects, RightChange, Sample};
 pub use held::{CanaryOrders, Holder};
@@ -133,6 +136,7 @@ pub struct State {
     requests: Requests,
     policy: Arc<Policy>,
     workload: Arc<Workload>,
+    acme: Arc<Acme>,
 }
 
 impl Default for State {
@@ -164,6 +168,7 @@ impl Default for State {
             requests: Requests::default(),
             policy: Arc::default(),
             workload: Arc::default(),
+            acme: Arc::default(),
         }
     }
 }

@@ -63,6 +63,13 @@ impl From<CallError> for Status {
 impl From<CertError> for Status {
     fn from(error: CertError) -> Self {
         match error {
+            CertError::Acme(problem) => match problem.kind.parts() {
+                (_, 401 | 403) | ("rejectedIdentifier", _) => {
+                    Self::permission_denied(problem.detail)
+                }
+                (_, 429) => Self::resource_exhausted(problem.detail),
+                _ => Self::invalid_argument(problem.detail),
+            },
             CertError::Call(error) => error.into(),
             CertError::Sign(error) if error.is_refusal() => {
                 Self::invalid_argument(error.to_string())

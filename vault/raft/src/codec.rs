@@ -2,6 +2,7 @@
 //! everything, including names and IDs. An unknown action stops the node instead of being skipped.
 
 mod access;
+mod acme;
 pub(crate) mod audit;
 mod backup;
 mod command;

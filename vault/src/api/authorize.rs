@@ -32,6 +32,8 @@ use crate::node::Daemon;
 /// The maximum size of a login request, which is the size of the longest JWT plus overhead. SSH
 /// signatures are shorter than that, even with the largest key.
 const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);
+/// The maximum size of an ACME request together with its URL.
+const ACME_BYTES_MAX: usize = coffer_pki::acme::REQUEST_BYTES_MAX + (1 << 10);
 
 /// The maximum number of characters of a denial message kept in the audit log.
 const DETAIL_CHARS_MAX: usize = 255;
@@ -45,7 +47,11 @@ fn terms(call: Call) -> CallLimits {
         Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
-    let longest = if call.who() == CallRule::Login { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let longest = match call {
+        Call::AcmeSubmit => ACME_BYTES_MAX,
+        _ if call.who() == CallRule::Login => LOGIN_BYTES_MAX,
+        _ => REQUEST_BYTES_MAX,
+    };
     CallLimits { longest, least_kib, is_prompt: true }
 }
 
@@ -223,7 +229,7 @@ impl CallAudit {
         let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
             Some(Proof::Certificate(holder)) => (Some(Arc::clone(holder)), None),
             Some(Proof::Key(key)) => (None, Some(*key)),
-            None => (None, None),
+            Some(Proof::Anonymous) | None => (None, None),
         };
         let actor = Actor {
             uid: peer.map_or(u32::MAX, |peer| peer.uid),
@@ -331,7 +337,7 @@ fn is_one_change(path: &str) -> bool {
 pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
     static OWN: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {
-        Some(Proof::Key(_)) => Caller::Remote,
+        Some(Proof::Key(_) | Proof::Anonymous) => Caller::Remote,
         None if peer.uid == *OWN && is_rootless => Caller::Owner,
         None if peer.uid == *OWN => Caller::Root,
         Some(Proof::Certificate(_)) | None => Caller::Operator,

@@ -7,9 +7,10 @@ use std::task::{Context, Poll};
 
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
-    access_server, audit_server, backup_server, cert_authority_server, cert_profiles_server,
-    certificates_server, certs_server, configs_server, events_server, nodes_server, policy_server,
-    requests_server, roots_server, secrets_server, services_server, swarm_server, tokens_server,
+    access_server, acme_keys_server, acme_server, audit_server, backup_server,
+    cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
+    events_server, nodes_server, policy_server, requests_server, roots_server, secrets_server,
+    services_server, swarm_server, tokens_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -55,6 +56,8 @@ impl Service<Request<Body>> for Dispatch {
             cert_authority_server::SERVICE_NAME => {
                 answer!(cert_authority_server::CertAuthorityServer)
             }
+            acme_keys_server::SERVICE_NAME => answer!(acme_keys_server::AcmeKeysServer),
+            acme_server::SERVICE_NAME => answer!(acme_server::AcmeServer),
             roots_server::SERVICE_NAME => answer!(roots_server::RootsServer),
             requests_server::SERVICE_NAME => answer!(requests_server::RequestsServer),
             policy_server::SERVICE_NAME => answer!(policy_server::PolicyServer),

@@ -78,6 +78,8 @@ pub(super) enum Proof {
     Certificate(Arc<Holder>),
     /// A client key, which may belong to a login session.
     Key(KeyDigest),
+    /// No credential. An ACME client signs each request instead.
+    Anonymous,
 }
 
 /// The servers that connections are routed to once their protocol is known.
@@ -195,7 +197,7 @@ async fn route(mut connection: Connection, servers: Servers) {
 }
 
 /// The placeholder UID for remote peers, which matches no local user.
-const REMOTE_UID: u32 = u32::MAX - 1;
+pub(super) const REMOTE_UID: u32 = u32::MAX - 1;
 
 impl Connection {
     /// Wraps the local end of a relayed TLS connection. It has no slot, because the relaying task

@@ -1,6 +1,7 @@
 //! The API that operators and their tools call, over the Unix socket or the network.
 
 mod access;
+mod acme_keys;
 pub(super) mod api_port;
 mod audit;
 pub(super) mod audit_scan;

@@ -64,7 +64,7 @@ pub(super) struct PublicServer {
 impl PublicServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
         let plain = certs::router(daemon);
-        let over_tls = plain.clone();
+        let over_tls = plain.clone().merge(super::acme::routes(daemon));
         let needs_login = async || {
             let message = "this request requires a client certificate: run 'coffer login'";
             refusal(StatusCode::UNAUTHORIZED, message)

@@ -18,7 +18,7 @@ pub enum Caller {
     /// Any other user with access to the socket, or a client with a certificate signed by
     /// `--tls-ca`.
     Operator,
-    /// A client of the remote API (`--api-addr`) that has so far only proved that it holds a
+    /// A client of the remote API (`--api-addr`) that has at most proved that it holds a
     /// private key. The cluster state determines whether that key belongs to a login session.
     Remote,
     /// A Raft member that authenticated with its peer key on the peer link.
@@ -48,7 +48,7 @@ pub enum CallRule {
     Right(Verb, Kind),
     /// Any operator or logged-in user.
     Authenticated,
-    /// Any remote client that has proved possession of a key, even if it is not logged in yet.
+    /// Any remote client, even if it is not logged in. The handler checks its credentials.
     Login,
     Managers,
     /// Any node in the cluster.
@@ -171,6 +171,12 @@ calls! {
     CertAuthorityRotate = 431, "/coffer.v1.CertAuthority/Rotate", WORKLOAD_CA;
     CertAuthorityRequest = 432, "/coffer.v1.CertAuthority/Request", WORKLOAD_CA;
     CertAuthorityImport = 433, "/coffer.v1.CertAuthority/Import", WORKLOAD_CA;
+    AcmeKeysCreate = 450, "/coffer.v1.AcmeKeys/Create", CallRule::Right(Use, Cert);
+    AcmeKeysList = 451, "/coffer.v1.AcmeKeys/List", CallRule::Right(See, Cert);
+    AcmeKeysRemove = 452, "/coffer.v1.AcmeKeys/Remove", CallRule::Right(Remove, Cert);
+    AcmeNonce = 453, "/coffer.v1.Acme/Nonce", CallRule::Login;
+    AcmeSubmit = 454, "/coffer.v1.Acme/Submit", CallRule::Login;
+    AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
     ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
     ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
     ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);

@@ -19,6 +19,7 @@ impl State {
             Action::Keys(action) => self.act_on_keys(stamp, action),
             Action::Cluster(action) => self.act_on_cluster(stamp, action),
             Action::Cert(action) => self.act_on_cert(stamp, action),
+            Action::Acme(action) => self.act_on_acme(stamp, action),
             Action::Audit(step) => self.audit_step(step),
             Action::Access(step) => self.change_access(&step),
         }

@@ -6,6 +6,7 @@
 
 use super::State;
 use crate::access::PolicyChange;
+use crate::acme::AcmeAction;
 use crate::id::ObjectId;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
@@ -59,6 +60,7 @@ impl State {
             | Action::Cert(
                 CertAction::Sweep(_) | CertAction::Renew(_) | CertAction::RemoveProfile(_),
             )
+            | Action::Acme(AcmeAction::RemoveKey(_) | AcmeAction::CreateKey { .. })
             | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,
         };

@@ -116,6 +116,7 @@ impl State {
             | Action::Keys(_)
             | Action::Cluster(_)
             | Action::Cert(_)
+            | Action::Acme(_)
             | Action::Access(_)
             | Action::Audit(_) => Growth::default(),
         }

@@ -40,6 +40,7 @@ impl State {
                 | ClusterAction::RevokeToken(_),
             ) => RequiredRight::to_add_workers().into(),
             Action::Cert(action) => self.needs_of_cert(action),
+            Action::Acme(action) => self.needs_of_acme(action),
             Action::Access(step) => self.policy.needs(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()

@@ -6,6 +6,7 @@ use coffer_pki::issued::Record;
 
 use super::{Revoked, State};
 use crate::access::{Policy, SubjectName};
+use crate::acme::Acme;
 use crate::cluster::Cluster;
 use crate::cluster::join_token::Token;
 use crate::cluster::pending_actions::PendingActions;
@@ -137,6 +138,11 @@ impl StateBuilder {
     /// Returns the state of workload certificates for the caller to fill in.
     pub fn workload(&mut self) -> &mut Workload {
         self.0.workload_mut()
+    }
+
+    /// Returns ACME's state for the caller to fill in.
+    pub fn acme(&mut self) -> &mut Acme {
+        Arc::make_mut(&mut self.0.acme)
     }
 
     /// Restores a task.

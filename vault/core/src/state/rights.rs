@@ -215,6 +215,7 @@ impl State {
             | Action::Keys(_)
             | Action::Cluster(_)
             | Action::Cert(_)
+            | Action::Acme(_)
             | Action::Access(_)
             | Action::Audit(_) => None,
         };

@@ -240,6 +240,7 @@ impl State {
     pub(super) fn lose_manager(&mut self, index: u64) {
         let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.workload_mut().exposed_index = index;
+        self.close_acme_keys();
         self.pending_actions.after_loss(index, last.saturating_add(1));
         if let Some(root) =
             self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())

@@ -40,12 +40,12 @@ impl RequiredRight {
 impl Stamp {
     /// Describes a certificate in the audit record. A record without a caller counts against the
     /// owner's share of the audit log.
-    fn audit_certificate(&mut self, request: &CertificateRequest, detail: String) {
+    pub(super) fn audit_certificate(&mut self, request: &CertificateRequest, detail: String) {
         let owner = Some(request.owner.clone()).filter(|owner| !owner.is_empty());
         self.audited = Some((owner.or_else(|| request.account()).unwrap_or_default(), detail));
     }
 
-    fn audit(&mut self, detail: String) {
+    pub(super) fn audit(&mut self, detail: String) {
         self.audited = Some((String::new(), detail));
     }
 }
@@ -279,13 +279,16 @@ impl State {
         let specs = self.services.iter().map(|service| &service.spec);
         let users =
             specs.filter(|spec| spec.task.certificates.iter().any(|one| one.profile == name));
-        let users: Vec<_> = users.map(|spec| spec.name.to_string()).collect();
+        let mut users: Vec<_> = users.map(|spec| spec.name.to_string()).collect();
+        let keys = self.acme.keys_after(None).filter(|key| key.spec.profile == name);
+        users.extend(keys.map(|key| format!("ACME key {}", key.id)));
         if name == DEFAULT_PROFILE {
             self.notify_all_tasks();
         } else if !users.is_empty() {
             let users = first_of(&users, SERVICES_SHOWN);
-            let text =
-                format!("profile {name} is in use by {users}: remove those certificates first");
+            let text = format!(
+                "profile {name} is in use by {users}: remove those certificates or keys first"
+            );
             return Err(RefusalKind::Invalid.because(text).into());
         }
         stamp.audit(format!("removed profile {name}"));
@@ -321,6 +324,9 @@ impl State {
         // A thief who has the CA's keys may also have the one that was waiting to be signed.
         if let Some(id) = workload.requested_key.take_if(|_| new.is_immediate) {
             workload.keys.remove(&id);
+        }
+        if new.is_immediate {
+            self.close_acme_keys();
         }
         self.set_authority(stamp, next);
         Ok(())

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{AccessRefusal, RefusalKind};
+use coffer_core::acme::limits::{ACCOUNT_CHANGES, CREATOR_CHANGES, KEY_CHANGES};
 use coffer_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
@@ -22,6 +23,9 @@ pub enum RateLimitKind {
     Logins,
     ProgramLogins,
     Guesses,
+    AcmeAccount,
+    AcmeKey,
+    AcmeCreator,
 }
 
 impl RateLimitKind {
@@ -37,6 +41,9 @@ impl RateLimitKind {
             Self::Logins => LOGINS,
             Self::ProgramLogins => PROGRAM_LOGINS,
             Self::Guesses => GUESSES,
+            Self::AcmeAccount => ACCOUNT_CHANGES,
+            Self::AcmeKey => KEY_CHANGES,
+            Self::AcmeCreator => CREATOR_CHANGES,
         }
     }
 
@@ -46,6 +53,9 @@ impl RateLimitKind {
             Self::Reads => "reads of secrets",
             Self::Logins | Self::ProgramLogins => "logins",
             Self::Guesses => "wrong guesses of a value",
+            Self::AcmeAccount => "changes by this ACME account",
+            Self::AcmeKey => "changes by the accounts of this ACME key",
+            Self::AcmeCreator => "changes through one user's ACME keys",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Signs certificates for workloads. Every API goes through [`Manager::sign_certificate`].
 
+mod acme;
 mod authority;
 mod rate;
 mod tasks;
@@ -19,6 +20,7 @@ use coffer_core::workload::{
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
 use coffer_os::{clock, counted_as, entropy};
+use coffer_pki::acme::Problem;
 use coffer_pki::key::KeyError;
 use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
 use coffer_raft::View;
@@ -46,6 +48,8 @@ pub enum CertError {
     Sign(#[from] SignError),
     #[error("this manager's clock is far from the others', so it does not sign: see coffer status")]
     Clock,
+    #[error(transparent)]
+    Acme(#[from] Problem),
 }
 
 impl From<AccessRefusal> for CertError {
@@ -95,6 +99,7 @@ pub struct Signed {
 #[derive(Default)]
 pub(super) struct Signing {
     rates: SigningRates,
+    nonces: acme::SeenNonces,
     /// Held while a service's shared certificate is renewed, which all its tasks ask for at once.
     renewing: PerKey<Option<ServiceId>, Mutex<()>>,
     /// Limits how many certificates are signed at once for the tasks of each team.

@@ -30,8 +30,8 @@ use super::common::{
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
-    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
-    needed, root, seat, service, token, workload,
+    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
+    level_to, needed, root, seat, service, token, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -119,6 +119,7 @@ fn action_to(action: &Action) -> Stored {
         Action::Keys(action) => keys_action_to(action),
         Action::Cluster(action) => cluster_action_to(action),
         Action::Cert(action) => Stored::Cert(workload::action_to(action)),
+        Action::Acme(action) => Stored::Acme(acme::action_to(action)),
         Action::Audit(step) => audit::step_to(step),
         Action::Access(step) => Stored::Access(access::step_to(step)),
     }
@@ -317,6 +318,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             class_from(rotate.class)?,
             all(rotate.versions, new_version_from)?,
         )),
+        Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
         Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,

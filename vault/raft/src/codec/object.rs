@@ -30,8 +30,8 @@ use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
-    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
-    needed, root, token, workload,
+    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
+    level_to, needed, root, token, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
@@ -76,6 +76,7 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let identity = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
     let all = identity.chain(issued).chain(revoked).chain(values).chain(services);
     let all = all.chain(workload::parts_of(state.workload()).map(Record::Workload));
+    let all = all.chain(acme::parts_of(state.acme()).map(Record::Acme));
     all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
@@ -149,6 +150,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.request(RequestId(id), outcome_from(request.outcome)?);
         }
         Record::Workload(part) => workload::restore(part, state.workload())?,
+        Record::Acme(part) => acme::restore(part, state.acme())?,
         Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
         Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
         Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),

@@ -1,6 +1,7 @@
 //! Checks that every command and object round-trips, and that its encoding never changes.
 
 mod access;
+mod acme;
 mod bounds;
 mod caller;
 mod cluster;

@@ -367,6 +367,6 @@ pub(super) fn serial_from(bytes: &[u8]) -> Result<Serial, CodecError> {
     valid("serial", Serial::from_bytes(bytes))
 }
 
-fn valid<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+pub(super) fn valid<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Range { field })
 }

@@ -4,6 +4,7 @@ use super::{
     CreateCluster, DestroyVersion, Issued, ManagerDescription, NewObject, NewVersion, NodeUpdate,
     RaiseLevel, Resealed, TaskChange, TaskReport, UpdateObject, UpdateService, UseEpoch,
 };
+use crate::acme::AcmeAction;
 use crate::cluster::join_token::NewToken;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
@@ -28,6 +29,7 @@ pub enum Action {
     Keys(KeysAction),
     Cluster(ClusterAction),
     Cert(CertAction),
+    Acme(AcmeAction),
     /// Publishes the head of a manager's audit hash chain, or sets the key that signs these heads.
     Audit(audit::AuditChange),
     /// A change to identities or their permissions.
@@ -175,9 +177,12 @@ impl Action {
             Self::Cluster(ClusterAction::CreateToken(new)) => vec![new.id.object()],
             Self::Cluster(ClusterAction::RevokeToken(id)) => vec![id.object()],
             Self::Cert(CertAction::Renew(id)) => vec![id.object()],
-            Self::Cluster(_) | Self::Cert(_) | Self::Keys(_) | Self::Access(_) | Self::Audit(_) => {
-                Vec::new()
-            }
+            Self::Cluster(_)
+            | Self::Cert(_)
+            | Self::Keys(_)
+            | Self::Access(_)
+            | Self::Acme(_)
+            | Self::Audit(_) => Vec::new(),
         }
     }
 }

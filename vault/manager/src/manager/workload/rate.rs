@@ -33,7 +33,8 @@ impl SigningRates {
         let grant = match request.holder {
             Holder::User if request.owner.is_empty() => return Ok(()),
             Holder::Service { grant, .. } | Holder::Task { grant, .. } => Some(grant),
-            Holder::User | Holder::Acme { .. } => None,
+            Holder::Acme { account, .. } => Some(account),
+            Holder::User => None,
         };
         let (profile, holder, now_ns) = (&request.profile, request.holder_name(), now.nanos());
         let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();

@@ -1,0 +1,121 @@
+//! The public keys that sign ACME requests (RFC 7517).
+
+use rcgen::{PublicKeyData, SignatureAlgorithm};
+use ring::digest::{SHA256, digest};
+use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
+use serde_json::Value;
+
+use super::{Object, Problem, ProblemKind, as_bytes};
+use crate::public::KeyDigest;
+
+/// A signature algorithm. None is a MAC, so a public key can never act as a shared secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Algorithm {
+    Es256,
+    Es384,
+    EdDsa,
+    Rs256,
+}
+
+impl Algorithm {
+    pub const ALL: [Self; 4] = [Self::Es256, Self::Es384, Self::EdDsa, Self::Rs256];
+
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|one| one.as_str() == text)
+    }
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Es256 => "ES256",
+            Self::Es384 => "ES384",
+            Self::EdDsa => "EdDSA",
+            Self::Rs256 => "RS256",
+        }
+    }
+}
+
+/// A public key in canonical form, so that all spellings of one JWK compare equal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountKey {
+    pub algorithm: Algorithm,
+    /// The key as it appears in a certificate's `subjectPublicKey`.
+    pub bytes: Vec<u8>,
+}
+
+impl AccountKey {
+    pub(super) fn parse(jwk: Object<'_>) -> Result<Self, Problem> {
+        Self::supported(jwk).filter(|_| !jwk.0.contains_key("d")).ok_or_else(|| {
+            ProblemKind::BadPublicKey
+                .because("expected a public P-256, P-384, Ed25519 or RSA (2048 to 4096 bits) key")
+        })
+    }
+
+    fn supported(Object(jwk): Object<'_>) -> Option<Self> {
+        let text = |name| jwk.get(name).and_then(Value::as_str);
+        let bytes = |name| as_bytes(jwk.get(name)?);
+        let sized = |name, size| bytes(name).filter(|bytes| bytes.len() == size);
+        let point = |size| Some([vec![4], sized("x", size)?, sized("y", size)?].concat());
+        let (algorithm, bytes) = match (text("kty")?, text("crv")) {
+            ("EC", Some("P-256")) => (Algorithm::Es256, point(32)?),
+            ("EC", Some("P-384")) => (Algorithm::Es384, point(48)?),
+            ("OKP", Some("Ed25519")) => (Algorithm::EdDsa, sized("x", 32)?),
+            ("RSA", _) => {
+                // A 2,048-bit modulus takes 257 bytes with its sign.
+                let (n, e) = (integer(bytes("n")?, 257, 513)?, integer(bytes("e")?, 1, 5)?);
+                (Algorithm::Rs256, der(0x30, &[n, e].concat())?)
+            }
+            _ => return None,
+        };
+        Some(Self { algorithm, bytes })
+    }
+
+    /// Returns the same digest as a certificate for this key has.
+    pub fn digest(&self) -> KeyDigest {
+        let digest = digest(&SHA256, &self.subject_public_key_info());
+        KeyDigest::from_bytes(digest.as_ref().try_into().expect("a SHA-256 digest is 32 bytes"))
+    }
+
+    pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        let algorithm: &dyn VerificationAlgorithm = match self.algorithm {
+            Algorithm::Es256 => &signature::ECDSA_P256_SHA256_FIXED,
+            Algorithm::Es384 => &signature::ECDSA_P384_SHA384_FIXED,
+            Algorithm::EdDsa => &signature::ED25519,
+            Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
+        };
+        UnparsedPublicKey::new(algorithm, &self.bytes).verify(message, signature).is_ok()
+    }
+}
+
+impl PublicKeyData for AccountKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        match self.algorithm {
+            Algorithm::Es256 => &rcgen::PKCS_ECDSA_P256_SHA256,
+            Algorithm::Es384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+            Algorithm::EdDsa => &rcgen::PKCS_ED25519,
+            Algorithm::Rs256 => &rcgen::PKCS_RSA_SHA256,
+        }
+    }
+}
+
+/// Encodes a positive number as DER, if its length is within the limits.
+fn integer(number: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
+    let mut digits: Vec<_> = number.into_iter().skip_while(|byte| *byte == 0).collect();
+    let fits = digits.len() < bytes_max;
+    if *digits.first()? >= 0x80 {
+        digits.insert(0, 0);
+    }
+    der(0x02, &digits).filter(|_| fits && digits.len() >= bytes_min)
+}
+
+fn der(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
+    let head = match u16::try_from(content.len()).ok()?.to_be_bytes() {
+        [0, low @ ..0x80] => vec![tag, low],
+        [0, low] => vec![tag, 0x81, low],
+        [high, low] => vec![tag, 0x82, high, low],
+    };
+    Some([&head, content].concat())
+}

@@ -1,0 +1,139 @@
+//! Checks a client's change, and computes its result without applying it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use coffer_pki::acme::{AccountKey, NewOrder, Problem, ProblemKind};
+
+use crate::acme::limits::{DOWNLOAD_SECS, IDLE_ACCOUNT_SECS, ORDER_SECS, READY_ORDERS_MAX};
+use crate::acme::{
+    Account, Acme, AcmeReply, ClientChange, ClientStep, ExternalKey, KeyStatus, Order,
+};
+use crate::id::ObjectId;
+use crate::state::State;
+use crate::time::Timestamp;
+
+impl State {
+    /// Returns ACME's state after a change, the account's external key, and the client's response.
+    pub fn acme_after(
+        &self,
+        change: &ClientChange,
+        now: Timestamp,
+    ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
+        let mut next = Acme::clone(&self.acme);
+        next.sweep(now.secs());
+        if let ClientStep::Register { external_key, key, contacts } = &change.step {
+            let is_open =
+                |one: &&Arc<ExternalKey>| self.acme_key_status(one, now) == KeyStatus::Open;
+            let used =
+                self.acme.key(*external_key).filter(is_open).ok_or_else(Problem::bad_binding)?;
+            next.put_key(ExternalKey {
+                uses: used.uses.saturating_add(1),
+                ..ExternalKey::clone(used)
+            });
+            next.put_account(Account {
+                id: change.account,
+                external_key: used.id,
+                key: unused(&next, key)?,
+                contacts: contacts.clone(),
+                is_deactivated: false,
+                expiry_secs: now.secs().saturating_add(IDLE_ACCOUNT_SECS),
+            });
+            next.require_room(change.account)?;
+        }
+        let account = next.account(change.account).filter(|one| one.key.digest() == change.signer);
+        let account = Account::clone(account.ok_or_else(no_account)?);
+        let key = self.acme_key_of(&account, now)?;
+        Arc::make_mut(next.spent.entry(key.id).or_default()).spend(change.nonce)?;
+        let reply = self.acme_step(&mut next, account, &change.step, now)?;
+        Ok((next, key, reply))
+    }
+
+    /// Returns an account's external key, provided that the account may make requests.
+    pub(super) fn acme_key_of(
+        &self,
+        account: &Account,
+        now: Timestamp,
+    ) -> Result<Arc<ExternalKey>, Problem> {
+        if account.is_deactivated {
+            return Err(ProblemKind::Deactivated.because("this account is deactivated"));
+        }
+        let key = self.acme.key(account.external_key);
+        key.filter(|key| key.is_authorized(&self.policy, now)).cloned().ok_or_else(|| {
+            ProblemKind::Unauthorized.because(
+                "the creator of this account's external account key may no longer use its profile; see: coffer cert acme ls",
+            )
+        })
+    }
+
+    fn acme_step(
+        &self,
+        next: &mut Acme,
+        mut account: Account,
+        step: &ClientStep,
+        now: Timestamp,
+    ) -> Result<AcmeReply, Problem> {
+        match step {
+            ClientStep::Register { .. } => {}
+            ClientStep::SetContacts(contacts) => account.contacts.clone_from(contacts),
+            ClientStep::Deactivate => account.is_deactivated = true,
+            ClientStep::ChangeKey(key) => account.key = unused(next, key)?,
+            ClientStep::Order(id, contents) => {
+                self.acme_request(&account, contents, now)?;
+                return add_order(next, account.id, *id, contents, now.secs());
+            }
+            ClientStep::DeactivateAuthorization(id, position) => {
+                let mut order = Arc::unwrap_or_clone(next.order(account.id, *id, now.secs())?);
+                order.deactivated.insert(*position);
+                return Ok(AcmeReply::Authorization(next.put_order(order), *position));
+            }
+            ClientStep::Finalize { order, record, chain } => {
+                let mut order = Arc::unwrap_or_clone(next.order(account.id, *order, now.secs())?);
+                self.require_ordered(&account, &order, record, now)?;
+                let expiry_secs = record.expiry_secs.saturating_add(IDLE_ACCOUNT_SECS);
+                account.expiry_secs = account.expiry_secs.max(expiry_secs);
+                next.put_account(account);
+                order.chain = Some(chain.clone());
+                order.expiry_secs = now.secs().saturating_add(DOWNLOAD_SECS);
+                return Ok(AcmeReply::Order(next.put_order(order)));
+            }
+        }
+        Ok(AcmeReply::Account(next.put_account(account)))
+    }
+}
+
+pub(super) fn no_account() -> Problem {
+    ProblemKind::AccountDoesNotExist
+        .because("this account does not exist: register with a key from 'coffer cert acme create'")
+}
+
+fn unused(acme: &Acme, key: &AccountKey) -> Result<AccountKey, Problem> {
+    let Some(owner) = acme.account_with(key.digest()) else { return Ok(key.clone()) };
+    let problem = ProblemKind::KeyInUse.because("an account already has this key");
+    Err(Problem { account: Some(owner.id.to_string()), ..problem })
+}
+
+fn add_order(
+    next: &mut Acme,
+    account: ObjectId,
+    id: ObjectId,
+    contents: &NewOrder,
+    now_secs: u64,
+) -> Result<AcmeReply, Problem> {
+    let unexpired = next.orders_of(account).filter(|order| now_secs < order.expiry_secs);
+    if unexpired.filter(|order| order.is_ready()).count() >= READY_ORDERS_MAX {
+        return Err(ProblemKind::RateLimited.because(format!(
+            "this account has {READY_ORDERS_MAX} open orders: finalize some, or wait a day for them to expire"
+        )));
+    }
+    let order = next.put_order(Order {
+        id,
+        account,
+        contents: contents.clone(),
+        expiry_secs: now_secs.saturating_add(ORDER_SECS),
+        deactivated: BTreeSet::new(),
+        chain: None,
+    });
+    next.require_room(account)?;
+    Ok(AcmeReply::NewOrder(order))
+}

@@ -1,0 +1,140 @@
+//! Checks orders against their key and profile, and looks up the certificates that clients name.
+
+use std::ops::Range;
+
+use coffer_pki::acme::{Identifier, NewOrder, Problem, ProblemKind, certificate_id};
+use coffer_pki::workload::{Name, Serial, Summary};
+
+use crate::acme::{Account, ExternalKey, Order};
+use crate::health::first_of;
+use crate::state::State;
+use crate::time::Timestamp;
+use crate::workload::{CertificateRequest, Holder, Record};
+
+/// The number of rejected identifiers, and of allowed patterns, that an error lists.
+const NAMES_SHOWN: usize = 10;
+
+impl State {
+    /// Returns the period in which a certificate should be renewed (RFC 9773).
+    pub fn acme_renewal(&self, certificate_id: &str) -> Result<Range<u64>, Problem> {
+        let record = self.acme_certificate(certificate_id).ok_or_else(Problem::not_found)?;
+        Ok(self.workload.renewal_window(record))
+    }
+
+    /// Translates an order to a request that both the account's key and its profile allow.
+    pub(super) fn acme_request(
+        &self,
+        account: &Account,
+        order: &NewOrder,
+        now: Timestamp,
+    ) -> Result<CertificateRequest, Problem> {
+        let key = self.acme_key_of(account, now)?;
+        let name = &key.spec.profile;
+        let is_requested = order.profile.as_ref().is_none_or(|requested| requested == name);
+        let profile =
+            self.workload.profile(name).ok().filter(|_| is_requested).ok_or_else(|| {
+                ProblemKind::InvalidProfile
+                    .because(format!("this account can only use profile {name}"))
+            })?;
+        let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
+        // An order cannot ask for a use, so it gets all that the profile allows.
+        request.usage = Some(profile.usage());
+        profile.allow(&request).map_err(|why| ProblemKind::RejectedIdentifier.because(why.text))?;
+        if let Some(end_secs) = order.not_after_secs {
+            request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
+            let invalid = |why| ProblemKind::Malformed.because(format!("invalid notAfter: {why}"));
+            profile.allow(&request).map_err(invalid)?;
+        }
+        if let Some(id) = &order.replaces {
+            request.replaces = self.replaced(id, &request)?;
+        }
+        Ok(request)
+    }
+
+    /// Like `acme_request`, but for an order that is about to be finalized.
+    pub(super) fn final_request(
+        &self,
+        account: &Account,
+        order: &Order,
+        now: Timestamp,
+    ) -> Result<CertificateRequest, Problem> {
+        if !order.is_ready() {
+            let detail = format!("this order is already {}", order.status());
+            return Err(ProblemKind::OrderNotReady.because(detail));
+        }
+        self.acme_request(account, &order.contents, now)
+    }
+
+    /// Rejects a certificate that differs from what the order may get now.
+    pub(super) fn require_ordered(
+        &self,
+        account: &Account,
+        order: &Order,
+        record: &Record,
+        now: Timestamp,
+    ) -> Result<(), Problem> {
+        let (allowed, ttl_secs) =
+            (self.final_request(account, order, now)?, record.request.ttl_secs);
+        if record.request != (CertificateRequest { ttl_secs, ..allowed }) {
+            return Err(ProblemKind::Unauthorized.because("the certificate differs from the order"));
+        }
+        if order.contents.not_after_secs.is_some_and(|secs| secs != record.expiry_secs) {
+            return Err(ProblemKind::Malformed.because("invalid notAfter: the CA expires earlier"));
+        }
+        Ok(())
+    }
+
+    /// Returns the certificate that a request replaces. An unknown one is ignored, so that a client
+    /// can renew a certificate whose record has expired or is missing from a restored backup.
+    fn replaced(&self, id: &str, new: &CertificateRequest) -> Result<Option<Serial>, Problem> {
+        let Some(old) = self.acme_certificate(id) else { return Ok(None) };
+        let (kind, why) = if old.request.holder != new.holder {
+            (ProblemKind::Unauthorized, "belongs to another account")
+        } else if !old.request.names.iter().any(|name| new.names.contains(name)) {
+            (ProblemKind::Malformed, "has no name in common with this order")
+        } else if old.is_replaced {
+            (ProblemKind::AlreadyReplaced, "has already been replaced")
+        } else {
+            return Ok(Some(old.serial));
+        };
+        Err(kind.because(format!("the certificate in 'replaces' {why}")))
+    }
+
+    fn acme_certificate(&self, id: &str) -> Option<&Record> {
+        let (key_id, serial) = certificate_id(id)?;
+        let record = self.acme_record(serial)?;
+        // The CA is gone after a root rotation, which is when clients most need to renew.
+        let issuer = self.workload.authority.as_ref()?.ca(record.issuer);
+        let issuer = issuer.and_then(|ca| Summary::of_pem(&ca.certificate));
+        issuer.is_none_or(|issuer| issuer.key_id == key_id).then_some(record)
+    }
+
+    /// Returns a certificate's record if it was issued over ACME.
+    pub(super) fn acme_record(&self, serial: Serial) -> Option<&Record> {
+        let record = self.workload.certificate(serial)?;
+        matches!(record.request.holder, Holder::Acme { .. }).then_some(record)
+    }
+}
+
+/// Returns the distinct names of an order, provided that the key allows all of them.
+fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Name>, Problem> {
+    let (mut names, mut subproblems) = (Vec::new(), Vec::new());
+    for identifier in identifiers {
+        let problem = match identifier.name() {
+            Ok(name) if key.spec.allows(&name) => {
+                names.extend(Some(name).filter(|name| !names.contains(name)));
+                continue;
+            }
+            _ if subproblems.len() == NAMES_SHOWN => break,
+            Ok(_) => ProblemKind::RejectedIdentifier.because(format!(
+                "the external account key allows only {}",
+                first_of(&key.spec.names(), NAMES_SHOWN)
+            )),
+            Err(problem) => problem,
+        };
+        subproblems.push((identifier.clone(), problem));
+    }
+    let Some((Identifier { value, .. }, first)) = subproblems.first() else { return Ok(names) };
+    let summary = first.kind.because(format!("cannot issue a certificate for {value}: {first}"));
+    Err(Problem { subproblems, ..summary })
+}

@@ -1,0 +1,165 @@
+//! Tests for the ACME rules that depend on time, on volume, or on the order of commands.
+
+use coffer_pki::acme::{AccountKey, Algorithm, Identifier, NewOrder, Nonce, ProblemKind};
+use coffer_pki::workload::{Name, Serial};
+
+use super::*;
+use crate::access::{Binding, FOREVER, Identity, Names, Role, SubjectName};
+use crate::acme::limits::{IDLE_ACCOUNT_SECS, ORDER_SECS};
+use crate::acme::{Creator, KeySpec, SpentNonces};
+use crate::state::command::Action;
+use crate::state::tests::{at, cluster, sealed};
+use crate::workload::Record;
+
+const SECOND: u64 = 1_000_000_000;
+const NAME: &str = "a.web.coffer.internal";
+
+fn id(n: u64) -> ObjectId {
+    ObjectId::parse(&format!("{n:025}")).unwrap()
+}
+
+fn public(account: ObjectId) -> AccountKey {
+    AccountKey { algorithm: Algorithm::EdDsa, bytes: account.as_bytes().to_vec() }
+}
+
+/// A cluster and its time in seconds. Each new object's ID is the index of the previous entry.
+struct Fixture(State, u64);
+
+impl Fixture {
+    fn run(&mut self, action: AcmeAction) -> Outcome {
+        self.0.run(self.0.index + 1, at(self.1 * SECOND, Action::Acme(action)))
+    }
+
+    fn user(&mut self, name: &str, n: u64) -> Creator {
+        let (name, policy) = (SubjectName::parse(name).unwrap(), Arc::make_mut(&mut self.0.policy));
+        policy.put_identity(Identity::new(id(n), name.clone()));
+        let subject = name.clone();
+        policy.put_binding(Binding {
+            subject,
+            role: Role::Deployer,
+            names: Names::all(),
+            until: FOREVER,
+        });
+        Creator { name, id: Some(id(n)) }
+    }
+
+    fn key(&mut self, creator: Option<Creator>) -> Option<ObjectId> {
+        let spec = KeySpec::parse("", "web", &[NAME.into()], &[], u32::MAX).unwrap();
+        let id = id(self.0.index);
+        let key = Box::new(ExternalKey { id, spec, creator, uses: 0, expiry_secs: self.1 + 60 });
+        (self.run(AcmeAction::CreateKey { key, secret: sealed(), salt: id }) == Outcome::Done)
+            .then_some(id)
+    }
+
+    /// Applies a change even if its check fails, as a manager with a stale view would.
+    fn change(&mut self, account: ObjectId, step: ClientStep) -> Result<(), ProblemKind> {
+        let nonce = Nonce { at_nanos: self.1 * SECOND, random: self.0.index };
+        let change = ClientChange { account, signer: public(account).digest(), nonce, step };
+        let checked = self.0.acme_after(&change, Timestamp::from_nanos(self.1 * SECOND));
+        let before = Arc::clone(&self.0.acme);
+        assert_eq!(
+            self.run(AcmeAction::Client(Box::new(change))) == Outcome::Done,
+            checked.is_ok()
+        );
+        assert_eq!(Arc::ptr_eq(&before, &self.0.acme), checked.is_err());
+        checked.map(drop).map_err(|problem| problem.kind)
+    }
+
+    fn account(&mut self, external_key: ObjectId) -> Result<ObjectId, ProblemKind> {
+        let id = id(self.0.index);
+        let step = ClientStep::Register { external_key, key: public(id), contacts: Vec::new() };
+        self.change(id, step).map(|()| id)
+    }
+
+    fn order(&mut self, account: ObjectId) -> Result<ObjectId, ProblemKind> {
+        let identifiers = vec![Identifier { kind: "dns".into(), value: NAME.into() }; 100];
+        let (id, contents) = (id(self.0.index), NewOrder { identifiers, ..NewOrder::default() });
+        self.change(account, ClientStep::Order(id, contents)).map(|()| id)
+    }
+}
+
+fn with_account() -> (Fixture, ObjectId, ObjectId) {
+    let mut fixture = Fixture(cluster(), 1);
+    let pat = fixture.user("pat", 1);
+    let key = fixture.key(Some(pat)).unwrap();
+    let account = fixture.account(key).unwrap();
+    (fixture, key, account)
+}
+
+#[test]
+fn keys_orders_and_idle_accounts_expire() {
+    let (mut fixture, key, account) = with_account();
+    fixture.order(account).unwrap();
+    fixture.1 += ORDER_SECS;
+    assert_eq!(fixture.account(key), Err(ProblemKind::Unauthorized));
+    fixture.order(account).unwrap();
+    assert_eq!(fixture.0.acme.orders_of(account).count(), 1);
+    fixture.1 += IDLE_ACCOUNT_SECS;
+    assert_eq!(fixture.order(account), Err(ProblemKind::AccountDoesNotExist));
+}
+
+#[test]
+fn acme_storage_is_limited_per_account_key_and_creator() {
+    let (mut fixture, key, account) = with_account();
+    let [pat, sam] = [("pat", 1), ("sam", 2)].map(|(name, n)| Some(fixture.user(name, n)));
+    assert_eq!((0..100).map_while(|_| fixture.order(account).ok()).count(), 52);
+    assert_eq!((0..3_000).map_while(|_| fixture.account(key).ok()).count(), 1_785);
+    let mut keys: Vec<_> = (0..300).map_while(|_| fixture.key(pat.clone())).collect();
+    assert_eq!(keys.len(), 256);
+    keys.extend([key, fixture.key(sam).unwrap()]);
+    for key in keys {
+        fixture.run(AcmeAction::RemoveKey(key));
+    }
+    Arc::make_mut(&mut fixture.0.acme).salt = None;
+    assert_eq!((&*fixture.0.acme, fixture.0.workload.keys.len()), (&Acme::default(), 0));
+}
+
+#[test]
+fn new_identity_with_the_creators_name_revives_nothing() {
+    let (mut fixture, _, account) = with_account();
+    fixture.user("pat", 2);
+    assert_eq!(fixture.order(account), Err(ProblemKind::Unauthorized));
+}
+
+#[test]
+fn pending_change_by_a_replaced_key_is_refused() {
+    let (mut fixture, _, account) = with_account();
+    fixture.change(account, ClientStep::ChangeKey(public(id(99)))).unwrap();
+    assert_eq!(fixture.order(account), Err(ProblemKind::AccountDoesNotExist));
+}
+
+#[test]
+fn finalize_is_checked_again_when_applied() {
+    let (mut fixture, _, account) = with_account();
+    let id = fixture.order(account).unwrap();
+    let (state, now) = (&fixture.0, fixture.0.clock);
+    let order = state.acme.order(account, id, 0).unwrap();
+    let mut request =
+        state.final_request(state.acme.account(account).unwrap(), &order, now).unwrap();
+    // The profile allows this name, but the key does not.
+    request.names.push(Name::parse("b.web.coffer.internal").unwrap());
+    let record = Box::new(Record {
+        serial: Serial::from_random([1; 20]),
+        issuer: id,
+        key: public(id).digest(),
+        request,
+        profile_version: 0,
+        issued_secs: 1,
+        expiry_secs: 9,
+        index: 0,
+        revoked: None,
+        is_replaced: false,
+        is_archived: false,
+    });
+    let step = ClientStep::Finalize { order: id, record, chain: String::new() };
+    assert_eq!(fixture.change(account, step), Err(ProblemKind::Unauthorized));
+}
+
+#[test]
+fn forgotten_nonces_stay_spent() {
+    let mut spent = SpentNonces::<2>::default();
+    let mut spend = |at_nanos| spent.spend(Nonce { at_nanos, random: 0 }).is_ok();
+    // Nonces from a time when the clock was far ahead must not block later ones.
+    assert_eq!([u64::MAX, u64::MAX - 1, 2, 1, 4, 3].map(&mut spend), [true; 6]);
+    assert_eq!([1, 2, 3, 4].map(spend), [false; 4]);
+}

@@ -1,0 +1,174 @@
+//! Carries out the requests of ACME clients. A client without a valid external account binding can
+//! neither write to the Raft log nor use up anyone's rate limit.
+
+use std::collections::BTreeMap;
+
+use coffer_core::acme::limits::ACCOUNT_NONCES_KEPT;
+use coffer_core::acme::{
+    AcmeAction, AcmeReply, ClientChange, ClientStep, ExternalKey, KeySpec, SpentNonces,
+};
+use coffer_core::id::ObjectId;
+use coffer_core::keys::seal::wipe_stack;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::command::{Action, Refusal};
+use coffer_core::state::{AcmePlan, State};
+use coffer_core::time::Timestamp;
+use coffer_core::workload::{CertAction, Holder};
+use coffer_os::{clock, entropy};
+use coffer_pki::acme::{Jws, Nonce, Problem};
+use coffer_pki::pem::encode_url;
+use parking_lot::Mutex;
+use zeroize::Zeroizing;
+
+use super::{CertError, Signed, retrying};
+use crate::manager::{CallError, Manager, RateLimitKind, RequestContext};
+
+/// The nonces that this manager has seen, by account. They keep reads from being replayed here.
+#[derive(Default)]
+pub(super) struct SeenNonces(Mutex<BTreeMap<ObjectId, SpentNonces<ACCOUNT_NONCES_KEPT>>>);
+
+impl SeenNonces {
+    fn spend(&self, state: &State, account: ObjectId, nonce: Nonce) -> Result<(), Problem> {
+        let mut seen = self.0.lock();
+        if seen.len() > 2 * state.acme().accounts().len() {
+            seen.retain(|id, _| state.acme().account(*id).is_some());
+        }
+        seen.entry(account).or_default().spend(nonce)
+    }
+}
+
+impl Manager {
+    /// Creates an external account key. Returns its ID and its HMAC key in base64url.
+    pub async fn create_acme_key(
+        &self,
+        context: &RequestContext,
+        spec: &KeySpec,
+        ttl_secs: u64,
+    ) -> Result<(ObjectId, Zeroizing<String>), CertError> {
+        let mut bytes = Zeroizing::new(vec![0; 32]);
+        entropy::fill(&mut bytes);
+        // The text must not start with `-`, or clients would parse it as an option.
+        bytes[0] &= 0x7f;
+        let create = || async {
+            let state = self.workload_view().await?.state;
+            let spec = match state.workload().profile(&spec.profile) {
+                Ok(profile) => spec.clone().with_service_for(&profile),
+                // The command reports this, but only to a caller who has the right to know.
+                Err(_) => spec.clone(),
+            };
+            let (id, secret) = self.seal_workload_key(&state, &bytes);
+            let rights = self.rights(&state, context);
+            let key = Box::new(ExternalKey::new(id, spec, &rights, self.now(), ttl_secs)?);
+            let action = AcmeAction::CreateKey { key, secret, salt: new_id() };
+            self.act_for(context.clone(), Action::Acme(action)).await?;
+            Ok(id)
+        };
+        let created = (retrying(create).await?, Zeroizing::new(encode_url(&bytes)));
+        wipe_stack();
+        Ok(created)
+    }
+
+    /// Returns a nonce that every manager accepts.
+    pub async fn acme_nonce(&self) -> Result<String, CallError> {
+        // Another manager may just have created the first key.
+        if self.consensus.with_state(|state| state.acme().salt.is_none()) {
+            self.catch_up().await?;
+        }
+        let random = u64::from_le_bytes(entropy::random());
+        let nonce = Nonce { at_nanos: self.now().nanos(), random };
+        Ok(self.consensus.with_state(|state| nonce.encode(state.acme().salt())))
+    }
+
+    /// Verifies and carries out a request that a client sent to `url`.
+    pub async fn acme_submit(
+        &self,
+        context: &RequestContext,
+        url: &str,
+        jws: &Jws,
+    ) -> Result<AcmeReply, CertError> {
+        let mut is_first = true;
+        retrying(|| self.try_acme(context, url, jws, std::mem::take(&mut is_first))).await
+    }
+
+    async fn try_acme(
+        &self,
+        context: &RequestContext,
+        url: &str,
+        jws: &Jws,
+        is_first: bool,
+    ) -> Result<AcmeReply, CertError> {
+        let (state, now) = (self.read().await?.state, clock::now());
+        let sender = state.authenticate_acme(jws, url, self.now())?;
+        let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
+        if sender.account.is_some() && is_first {
+            context.note(&format!("ACME account {account}"));
+            self.signing.nonces.spend(&state, account, sender.nonce)?;
+        }
+        let open = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
+        let (step, binding) = match state.plan_acme(&sender, new_id(), now, open)? {
+            AcmePlan::Reply(reply) => return Ok(reply),
+            AcmePlan::Change(step) => (step, None),
+            AcmePlan::Register(step, binding) => (step, Some(binding)),
+            AcmePlan::Sign { order, request, key } => {
+                if let Holder::Acme { key, .. } = request.holder {
+                    self.count_acme_change(&state, key, account)?;
+                }
+                let Signed { record, chain, .. } = self.sign_certificate(&state, &request, &key)?;
+                // `notAfter` became a lifetime, which is too long if the next second has begun.
+                if request.ttl_secs.is_some() && record.issued_secs != now.secs() {
+                    return Err(Refusal::NumberTaken.into());
+                }
+                (ClientStep::Finalize { order, record: Box::new(record), chain }, None)
+            }
+            // A certificate can be revoked only once, so this needs no nonce and no rate limit.
+            AcmePlan::Revoke(serial, reason) => {
+                return match self.act(Action::Cert(CertAction::Revoke(serial, reason))).await {
+                    Err(CallError::Refused(_)) => Err(Refusal::NumberTaken.into()),
+                    other => Ok(other.map(|_| AcmeReply::Revoked)?),
+                };
+            }
+        };
+        let change =
+            ClientChange { account, signer: sender.key.digest(), nonce: sender.nonce, step };
+        Ok(match (self.propose_acme(&state, change, now).await?, binding) {
+            (AcmeReply::Account(new), Some(binding)) => AcmeReply::NewAccount(new, binding),
+            (reply, _) => reply,
+        })
+    }
+
+    async fn propose_acme(
+        &self,
+        state: &State,
+        change: ClientChange,
+        now: Timestamp,
+    ) -> Result<AcmeReply, CertError> {
+        let (_, key, reply) = state.acme_after(&change, now)?;
+        // Finalizing was counted before signing, and a thief must not be able to block deactivation.
+        if !matches!(change.step, ClientStep::Finalize { .. } | ClientStep::Deactivate) {
+            self.count_acme_change(state, key.id, change.account)?;
+        }
+        self.act(Action::Acme(AcmeAction::Client(Box::new(change)))).await?;
+        Ok(reply)
+    }
+
+    /// Applies the narrowest limit first, so that refused requests do not use up a wider one.
+    fn count_acme_change(
+        &self,
+        state: &State,
+        key: ObjectId,
+        account: ObjectId,
+    ) -> Result<(), CallError> {
+        // Each attempt to register has a new ID, which must not get a bucket of its own.
+        if state.acme().account(account).is_some() {
+            self.count(RateLimitKind::AcmeAccount, LimitKey::Identity(account))?;
+        }
+        self.count(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
+        let creator = state.acme().key(key).and_then(|key| key.creator.as_ref());
+        let creator = creator.map(|one| LimitKey::Identity(one.id.unwrap_or(ObjectId::LEAST)));
+        creator.map_or(Ok(()), |creator| self.count(RateLimitKind::AcmeCreator, creator))
+    }
+}
+
+fn new_id() -> ObjectId {
+    ObjectId::from_entropy(entropy::random())
+}

@@ -1,0 +1,156 @@
+//! The `Acme` service, and the routes through which ACME clients reach it.
+
+use std::sync::Arc;
+
+use axum::routing::any;
+use axum::{Extension, Router};
+use coffer_core::acme::{Account, AcmeReply, Order};
+use coffer_manager::CertError;
+use coffer_pki::acme::{Algorithm, Identifier, Jws, Problem, ProblemKind};
+use coffer_proto::v1;
+use coffer_proto::v1::acme_response::Resource;
+use coffer_proto::v1::acme_server::Acme;
+use coffer_raft::with_call_deadline;
+use prost::Message as _;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::{Request, Response, Status};
+use tower::{Layer as _, ServiceExt as _};
+
+use super::authorize::GateLayer;
+use super::convert::request_context;
+use super::dispatch::Dispatch;
+use super::listener::{Peer, Proof, REMOTE_UID};
+use super::public::PublicClient;
+use crate::node::Daemon;
+
+/// Returns the routes below `/acme/`. Their calls pass the gate like those of any other caller who
+/// has not logged in.
+pub(super) fn routes(daemon: &Arc<Daemon>) -> Router {
+    let calls = GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon)));
+    let serve = |Extension(PublicClient { address, origin }), request| {
+        let calls = calls.map_request(move |mut call: http::Request<Body>| {
+            call.extensions_mut().insert(Peer {
+                uid: REMOTE_UID,
+                pid: None,
+                counted_as: address.into(),
+                proof: Some(Proof::Anonymous),
+                address: Some(address),
+                login_user: None,
+            });
+            call
+        });
+        coffer_acme::serve(coffer_acme::Calls::new(calls), origin, request)
+    };
+    Router::new().route("/acme/{*resource}", any(serve))
+}
+
+impl Acme for Daemon {
+    async fn nonce(
+        &self,
+        _: Request<v1::AcmeNonceRequest>,
+    ) -> Result<Response<v1::AcmeNonce>, Status> {
+        Ok(Response::new(v1::AcmeNonce { nonce: self.manager()?.acme_nonce().await? }))
+    }
+
+    async fn submit(
+        &self,
+        request: Request<v1::AcmeRequest>,
+    ) -> Result<Response<v1::AcmeResponse>, Status> {
+        // A direct caller could claim any URL, and so relay a request signed for another server.
+        if request.extensions().get::<Peer>().is_none_or(|it| it.proof != Some(Proof::Anonymous)) {
+            return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
+        }
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let v1::AcmeRequest { url, jws } = request.into_inner();
+        let jws = Jws::parse(&jws).map_err(of_problem)?;
+        let reply = match with_call_deadline(manager.acme_submit(&context, &url, &jws)).await {
+            Err(CertError::Acme(problem)) => return Err(of_problem(problem)),
+            other => other?,
+        };
+        Ok(Response::new(v1::AcmeResponse {
+            nonce: manager.acme_nonce().await?,
+            is_created: matches!(reply, AcmeReply::NewAccount(..) | AcmeReply::NewOrder(_)),
+            resource: resource(reply),
+        }))
+    }
+
+    async fn renewal(
+        &self,
+        request: Request<v1::AcmeRenewalRequest>,
+    ) -> Result<Response<v1::AcmeRenewal>, Status> {
+        let state = self.manager()?.read().await?.state;
+        let window = state.acme_renewal(&request.get_ref().certificate_id).map_err(of_problem)?;
+        Ok(Response::new(v1::AcmeRenewal { start: window.start, end: window.end }))
+    }
+}
+
+fn resource(reply: AcmeReply) -> Option<Resource> {
+    Some(match reply {
+        AcmeReply::NewAccount(new, binding) => account(&new, binding),
+        AcmeReply::Account(known) => account(&known, String::new()),
+        AcmeReply::Orders(ids) => {
+            Resource::Orders(v1::AcmeOrders { ids: ids.iter().map(ToString::to_string).collect() })
+        }
+        AcmeReply::NewOrder(one) | AcmeReply::Order(one) => order(&one),
+        AcmeReply::Authorization(order, position) => {
+            Resource::Authorization(v1::AcmeAuthorization {
+                identifier: order.contents.identifiers.get(usize::from(position)).map(identifier),
+                status: status(order.deactivated.contains(&position)),
+                expires_at: order.expiry_secs,
+            })
+        }
+        AcmeReply::Chain(pem) => Resource::Chain(pem),
+        AcmeReply::Revoked => return None,
+    })
+}
+
+fn account(account: &Account, binding: String) -> Resource {
+    Resource::Account(v1::AcmeAccount {
+        id: account.id.to_string(),
+        status: status(account.is_deactivated),
+        contacts: account.contacts.clone(),
+        binding,
+    })
+}
+
+fn order(order: &Order) -> Resource {
+    Resource::Order(v1::AcmeOrder {
+        id: order.id.to_string(),
+        status: order.status().to_owned(),
+        expires_at: order.expiry_secs,
+        identifiers: order.contents.identifiers.iter().map(identifier).collect(),
+        not_after: order.contents.not_after_secs,
+        profile: order.contents.profile.clone(),
+        replaces: order.contents.replaces.clone(),
+    })
+}
+
+fn status(is_deactivated: bool) -> String {
+    if is_deactivated { "deactivated" } else { "valid" }.to_owned()
+}
+
+fn identifier(Identifier { kind, value }: &Identifier) -> v1::AcmeIdentifier {
+    v1::AcmeIdentifier { kind: kind.clone(), value: value.clone() }
+}
+
+fn of_problem(problem: Problem) -> Status {
+    let (kind, http_status) = problem.kind.parts();
+    let subproblems = problem.subproblems.iter().map(|(name, one)| v1::AcmeSubproblem {
+        kind: one.kind.parts().0.to_owned(),
+        detail: one.detail.clone(),
+        identifier: Some(identifier(name)),
+    });
+    let algorithms = Algorithm::ALL.iter().map(|one| one.as_str().to_owned());
+    let details = v1::AcmeProblem {
+        kind: kind.to_owned(),
+        http_status,
+        subproblems: subproblems.collect(),
+        algorithms: algorithms
+            .filter(|_| problem.kind == ProblemKind::BadSignatureAlgorithm)
+            .collect(),
+        account: problem.account.clone(),
+    };
+    let plain = Status::from(CertError::Acme(problem));
+    Status::with_details(plain.code(), plain.message(), details.encode_to_vec().into())
+}

@@ -1,0 +1,75 @@
+//! The `AcmeKeys` service, which manages ACME's external account keys.
+
+use coffer_core::access::{Kind, Verb};
+use coffer_core::acme::{AcmeAction, KeySpec};
+use coffer_core::id::ObjectId;
+use coffer_core::state::command::Action;
+use coffer_proto::v1;
+use coffer_proto::v1::acme_keys_server::AcmeKeys;
+use tonic::{Request, Response, Status};
+
+use super::login::addr_of;
+use crate::api::convert::request_context;
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+const PAGE_KEYS_MAX: usize = 100;
+
+impl AcmeKeys for Daemon {
+    async fn create(
+        &self,
+        request: Request<v1::CreateAcmeKeyRequest>,
+    ) -> Result<Response<v1::CreateAcmeKeyResponse>, Status> {
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let v1::CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs } =
+            request.into_inner();
+        let spec = KeySpec::parse(&profile, &service, &dns, &ip, uses).or_status()?;
+        let (id, secret) = manager.create_acme_key(&context, &spec, ttl_secs).await?;
+        let addr = addr_of(&manager, &manager.consensus().view().state, String::new());
+        Ok(Response::new(v1::CreateAcmeKeyResponse {
+            id: id.to_string(),
+            hmac_key: secret.to_string(),
+            directory: addr
+                .map(|addr| format!("https://{addr}/acme/directory"))
+                .unwrap_or_default(),
+        }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListAcmeKeysRequest>,
+    ) -> Result<Response<v1::ListAcmeKeysResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let all = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
+        let visible = all.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
+        let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
+            id: key.id.to_string(),
+            profile: key.spec.profile.clone(),
+            service: key.spec.service.clone().unwrap_or_default(),
+            names: key.spec.names(),
+            uses: key.uses,
+            uses_max: key.spec.uses_max,
+            expires_at: key.expiry_secs,
+            creator: key.creator.as_ref().map_or("root", |one| one.name.as_str()).to_owned(),
+            status: view.state.acme_key_status(key, manager.now()).to_string(),
+        });
+        Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveAcmeKeyRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let key =
+            ObjectId::parse(&request.get_ref().id).ok().and_then(|id| view.state.acme().key(id));
+        let key = key
+            .filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()))
+            .ok_or_else(|| {
+                Status::not_found("ACME key not found: pass a full ID from 'coffer cert acme ls'")
+            })?;
+        let changed = manager.act_for(context, Action::Acme(AcmeAction::RemoveKey(key.id))).await?;
+        Ok(Response::new(v1::ChangeResponse { index: changed.index }))
+    }
+}
