@@ -5,6 +5,7 @@
 //! managers in a context. Every call has a deadline.
 
 mod access;
+mod acme;
 pub(crate) mod audit;
 mod backup;
 mod certificates;

@@ -1,5 +1,6 @@
 //! Arguments for `coffer cert`.
 
+mod acme;
 mod authority;
 mod profile;
 
@@ -10,6 +11,7 @@ use clap::{Args, Subcommand};
 use coffer_pki::workload::{KeyType, Reason};
 
 use super::{FilterArgs, JsonArgs, ListArgs, parse_duration};
+pub(crate) use acme::{AcmeCommand, CreateAcmeKeyArgs};
 pub(crate) use authority::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs};
 pub(crate) use profile::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
 
@@ -125,6 +127,9 @@ pub(crate) enum CertCommand {
     /// Manage profiles, which define what certificates may contain
     #[command(subcommand)]
     Profile(ProfileCommand),
+    /// Manage the keys of ACME clients, such as certbot and Caddy
+    #[command(subcommand)]
+    Acme(AcmeCommand),
     /// Show, rotate or import the CA for workloads
     #[command(after_help = "Examples:\n  coffer cert ca\n  coffer cert ca rotate --root")]
     Ca(AuthorityArgs),

@@ -1,5 +1,6 @@
 //! `coffer cert`: certificates for workloads.
 
+mod acme;
 mod authority;
 mod files;
 mod issue;
@@ -50,6 +51,7 @@ pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure
         CertCommand::Renew { detach, service } => tasks::renew(host, detach, &service).await,
         CertCommand::Ps { list, service } => tasks::list(host, &list, &service).await,
         CertCommand::Profile(command) => profile::run(host, command).await,
+        CertCommand::Acme(command) => acme::run(host, command).await,
         CertCommand::Ca(args) => authority::run(host, args).await,
     }
 }

@@ -1,0 +1,59 @@
+//! Arguments for `coffer cert acme`.
+
+use clap::{Args, Subcommand};
+
+use super::{format_help, parse_lifetime};
+use crate::args::{JsonArgs, ListArgs};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AcmeCommand {
+    /// Create a key with which ACME clients can register
+    #[command(
+        after_help = "Accounts get the names that both the key and its profile allow, without challenges. They\n\
+        keep working until the key is removed, or its creator may no longer use the profile.\n\n\
+        Example:\n  coffer cert acme create --profile shop --dns www.shop.example"
+    )]
+    Create(CreateAcmeKeyArgs),
+    /// List ACME keys
+    #[command(visible_alias = "list", after_help = "Example:\n  coffer cert acme ls")]
+    #[command(mut_arg("format", |arg| arg.help(format_help("{{.ID}}: {{.Status}}"))))]
+    Ls {
+        #[command(flatten)]
+        list: ListArgs,
+    },
+    /// Remove ACME keys and their accounts
+    #[command(visible_alias = "remove")]
+    #[command(
+        after_help = "Certificates that were already issued stay valid; see 'coffer cert revoke'.\n\n\
+        Example:\n  coffer cert acme rm 7k2m9x4q1w8e5r3t6y0u2i4o6"
+    )]
+    Rm {
+        /// Key ID, as listed by 'coffer cert acme ls'
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateAcmeKeyArgs {
+    /// Profile that allows the names
+    #[arg(long, value_name = "PROFILE", default_value = "default")]
+    pub(crate) profile: String,
+    /// Service name to fill into the profile's patterns [default: derived from the names]
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Option<String>,
+    /// Allow NAME, any name below .NAME, or one label below *.NAME
+    #[arg(long, value_name = "PATTERN", required_unless_present = "ip")]
+    pub(crate) dns: Vec<String>,
+    /// Allow an IP address or a network
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ip: Vec<String>,
+    /// Number of accounts that may register
+    #[arg(long, value_name = "N", default_value = "1")]
+    pub(crate) uses: u32,
+    /// Time within which accounts must register
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    pub(crate) ttl: u64,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
+}

@@ -1,0 +1,36 @@
+//! Calls for ACME's external account keys.
+
+use coffer_proto::v1;
+use coffer_proto::v1::acme_keys_client::AcmeKeysClient;
+
+use super::{CallError, Channel, Client, all_pages, require};
+
+impl Client {
+    fn acme_client(&self) -> AcmeKeysClient<Channel> {
+        AcmeKeysClient::new(self.channel.clone())
+    }
+
+    pub(crate) async fn create_acme_key(
+        &self,
+        request: v1::CreateAcmeKeyRequest,
+    ) -> Result<v1::CreateAcmeKeyResponse, CallError> {
+        let response = self.request(self.acme_client().create(request)).await?;
+        require(&response.hmac_key, "the HMAC key")?;
+        Ok(response)
+    }
+
+    pub(crate) async fn acme_keys(&self) -> Result<Vec<v1::AcmeKey>, CallError> {
+        let page = async |after| {
+            let request = v1::ListAcmeKeysRequest { after };
+            let keys = self.request(self.acme_client().list(request)).await?.keys;
+            let next = keys.last().map(|key| key.id.clone()).unwrap_or_default();
+            Ok((keys, next))
+        };
+        all_pages("ACME keys", page).await
+    }
+
+    pub(crate) async fn remove_acme_key(&self, id: &str) -> Result<(), CallError> {
+        let request = v1::RemoveAcmeKeyRequest { id: id.to_owned() };
+        self.request(self.acme_client().remove(request)).await.map(drop)
+    }
+}

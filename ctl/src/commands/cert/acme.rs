@@ -1,0 +1,90 @@
+//! `coffer cert acme`: the external account keys of ACME clients.
+
+use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest};
+use serde::Serialize;
+use zeroize::Zeroizing;
+
+use super::{plain_row, relative, timestamp};
+use crate::args::cert::{AcmeCommand, CreateAcmeKeyArgs};
+use crate::client::Client;
+use crate::commands::each;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::out;
+
+const COLUMNS: &[Column] = &[
+    shown("ID", "ID"),
+    shown("Profile", "PROFILE"),
+    shown("Allows", "ALLOWS"),
+    shown("Uses", "USES"),
+    shown("Expires", "EXPIRES").optional(),
+    shown("Creator", "CREATOR").optional(),
+    shown("Status", "STATUS"),
+    hidden("Service", "SERVICE"),
+    hidden("ExpiresAt", "EXPIRES AT"),
+];
+
+/// The JSON form of a new key.
+#[derive(Serialize)]
+struct NewAcmeKey<'a> {
+    #[serde(rename = "Directory")]
+    directory: &'a str,
+    #[serde(rename = "ID")]
+    id: &'a str,
+    #[serde(rename = "HMACKey")]
+    hmac_key: &'a str,
+}
+
+pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    match command {
+        AcmeCommand::Create(args) => create(&client, args).await,
+        AcmeCommand::Ls { list } => {
+            let format = Format::parse(list.format.as_deref(), list.quiet)?;
+            let rows = client.acme_keys().await?.into_iter().map(row).collect();
+            Listing { columns: COLUMNS, rows }.print(&format)
+        }
+        AcmeCommand::Rm { ids } => {
+            each::print_done(&ids, async |id| client.remove_acme_key(id).await).await
+        }
+    }
+}
+
+async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure> {
+    let CreateAcmeKeyArgs { profile, service, dns, ip, uses, ttl: ttl_secs, format } = args;
+    let service = service.unwrap_or_default();
+    let request = CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs };
+    let created = client.create_acme_key(request).await?;
+    let secret = Zeroizing::new(created.hmac_key);
+    let (directory, id, hmac_key) = (created.directory.as_str(), &created.id, secret.as_str());
+    if directory.is_empty() {
+        out::error_line(
+            "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer swarm update --api-addr 0.0.0.0:2376",
+        );
+    }
+    if format.is_json() {
+        return Ok(out::json(&NewAcmeKey { directory, id, hmac_key })?);
+    }
+    let directory =
+        if directory.is_empty() { "https://MANAGER:2376/acme/directory" } else { directory };
+    Ok(out::line(format_args!(
+        "Directory:  {directory}\nKey ID:     {id}\nHMAC key:   {hmac_key}\n\n\
+         The HMAC key is shown only once. The client must also trust the API port's CA:\n\n    \
+         coffer swarm api --ca > api.pem"
+    ))?)
+}
+
+fn row(key: AcmeKey) -> Row {
+    plain_row(vec![
+        key.id,
+        key.profile,
+        key.names.join(", "),
+        format!("{}/{}", key.uses, key.uses_max),
+        relative(key.expires_at),
+        key.creator,
+        key.status,
+        key.service,
+        timestamp(key.expires_at),
+    ])
+}
