@@ -13,6 +13,7 @@ use coffer_core::service::assignment::Facts;
 use coffer_core::template::{Subject, Template, TemplateLookup, WorkBudget};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
+use coffer_pki::acme::{Jws, Nonce, Operation, Sender, certificate_id};
 use coffer_pki::csr::{self, CSR_BYTES_MAX};
 use coffer_pki::external::{self, RequestedIdentity};
 use coffer_pki::identity::{Claim, Role};
@@ -39,7 +40,9 @@ use prost::Message;
 pub type FuzzTarget = fn(&[u8]);
 
 /// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, FuzzTarget, &[&str]); 21] = [
+pub const ALL: [(&str, FuzzTarget, &[&str]); 23] = [
+    ("acme_json", acme_json, &[]),
+    ("acme_jws", acme_jws, &[]),
     ("audit", audit, &["audit-record"]),
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
@@ -66,6 +69,35 @@ pub const ALL: [(&str, FuzzTarget, &[&str]); 21] = [
 const DISK_KEY: [u8; 32] = [1; 32];
 const OPTIONS: Options =
     Options { segment_bytes: 32 << 10, batch_bytes: 8 << 10, keep_bytes: usize::MAX };
+
+/// Fuzzes ACME's payloads. The first line names the resource. Errors must be safe to print.
+pub fn acme_json(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (resource, payload) = text.split_once('\n').unwrap_or((&text, ""));
+    match Operation::parse(&format!("https://ca/acme/{resource}"), payload.as_bytes()) {
+        Ok(Operation::NewOrder(order)) => {
+            assert!((1..=100).contains(&order.identifiers.len()));
+            for name in order.identifiers.iter().filter_map(|one| one.name().ok()) {
+                assert!(name.to_string().len() <= 253);
+            }
+            std::hint::black_box(order.replaces.as_deref().and_then(certificate_id));
+        }
+        Ok(_) => {}
+        Err(problem) => assert!(!problem.detail.contains(char::is_control)),
+    }
+}
+
+/// Fuzzes ACME's JWS, both as a whole and by its protected header. Nothing may verify.
+pub fn acme_jws(data: &[u8]) {
+    let (header, signature) = (encode_url(data), encode_url(&[1; 64]));
+    let wrapped = format!(r#"{{"protected":"{header}","payload":"","signature":"{signature}"}}"#);
+    for jws in [Jws::parse(wrapped.as_bytes()), Jws::parse(data)].into_iter().flatten() {
+        assert_eq!(jws.nonce.as_ref().and_then(|text| Nonce::parse(text, b"salt", 0)), None);
+        if let Sender::Key(key) = &jws.sender {
+            assert!(jws.verify(key, &jws.url).is_err(), "{:?}", key.digest());
+        }
+    }
+}
 
 /// Fuzzes audit records and checkpoints. A checkpoint must be impossible to forge without the key.
 pub fn audit(data: &[u8]) {

@@ -1,5 +1,8 @@
 //! Certificates for workloads.
 
+mod acme_client;
+mod acme_clients;
+mod acme_protocol;
 mod api_port;
 mod authority;
 mod by_hand;
