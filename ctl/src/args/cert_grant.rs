@@ -105,10 +105,9 @@ fn command(exec: Option<&str>) -> Option<String> {
 
 /// Parses a `--cert` value. The first field may be a bare target.
 pub(crate) fn parse(text: &str) -> Result<CertificateGrant, CertArgError> {
-    let fields = text
-        .split(',')
-        .enumerate()
-        .map(|(at, field)| field.split_once('=').or((at == 0).then_some(("target", field))));
+    let fields = text.split(',').enumerate().map(|(at, field)| {
+        field.split_once('=').or_else(|| (at == 0).then_some(("target", field)))
+    });
     from_fields(&fields.collect::<Option<Vec<_>>>().ok_or(CertArgError::NotAPair)?)
 }
 
@@ -131,7 +130,7 @@ fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), Cer
     let expected = |expected| CertArgError::Value { field: field.to_owned(), expected };
     match field {
         "target" => {
-            value.strip_prefix("/run/secrets/").unwrap_or(value).clone_into(&mut grant.target)
+            value.strip_prefix("/run/secrets/").unwrap_or(value).clone_into(&mut grant.target);
         }
         "profile" | "source" | "src" => {
             grant.profile = value.to_ascii_lowercase();
@@ -143,7 +142,7 @@ fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), Cer
         "ip" => grant.addresses.push(CertificateAddress::parse(value)?),
         "use" => {
             grant.usage =
-                Some(Word::parse_word(value).ok_or_else(|| expected("server, client or both"))?)
+                Some(Word::parse_word(value).ok_or_else(|| expected("server, client or both"))?);
         }
         "ttl" => {
             let ns =
@@ -152,13 +151,13 @@ fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), Cer
         }
         "key" => {
             grant.key_type =
-                Word::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?
+                Word::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?;
         }
         "per" => grant.per = Word::parse_word(value).ok_or_else(|| expected("service or task"))?,
         "uid" => grant.uid = Some(value.parse().map_err(|_| expected("a number"))?),
         "gid" => grant.gid = Some(value.parse().map_err(|_| expected("a number"))?),
         "mode" => {
-            grant.key_mode = parse_mode(value).map_err(|_| expected("a mode such as 0440"))?
+            grant.key_mode = parse_mode(value).map_err(|_| expected("a mode such as 0440"))?;
         }
         "signal" => grant.signal = Some(Signal::parse(value)?),
         "exec" => grant.exec = Some(value.to_owned()),
