@@ -81,9 +81,12 @@ fn timestamp(secs: u64) -> String {
 /// Formats an expiry as `in 7 days` or `2 hours ago`.
 fn relative(secs: u64) -> String {
     let (now, at) = (clock::now_ns(), nanos(secs));
-    let text =
-        if at < now { human::age(now, at) } else { format!("in {}", human::duration(at - now)) };
-    text.to_lowercase()
+    if at < now {
+        return human::age(now, at).to_lowercase();
+    }
+    // Years are truncated, so a new ten-year root would otherwise expire "in 9 years".
+    let left = (at - now).saturating_add((at - now) / 1_000);
+    format!("in {}", human::duration(left).to_lowercase())
 }
 
 fn nanos(secs: u64) -> i64 {

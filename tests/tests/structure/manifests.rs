@@ -36,6 +36,7 @@ const PURE_CRATES: &[&str] = &[
     "thiserror",
     "time",
     "x509-parser",
+    "yasna",
     "zeroize",
 ];
 

@@ -1,5 +1,6 @@
 //! `coffer cert profile`. The daemon validates profiles.
 
+use coffer_core::workload::limits::{MAX_TTL_DEFAULT_SECS, TTL_DEFAULT_SECS};
 use coffer_proto::v1::CertProfile;
 use serde::Serialize;
 
@@ -52,14 +53,16 @@ struct ProfileDetails {
 
 impl From<CertProfile> for ProfileDetails {
     fn from(profile: CertProfile) -> Self {
+        let [ttl, max] =
+            [profile.ttl_secs, profile.max_ttl_secs].map(|secs| (secs > 0).then_some(secs));
         Self {
             name: profile.name,
             dns: profile.dns,
             ip: profile.ip,
             wildcards: profile.allows_wildcards,
             r#use: profile.usage,
-            ttl: lifetime(profile.ttl_secs),
-            max_ttl: lifetime(profile.max_ttl_secs),
+            ttl: lifetime(ttl, TTL_DEFAULT_SECS.min(max.unwrap_or(u64::MAX))),
+            max_ttl: lifetime(max, MAX_TTL_DEFAULT_SECS.max(profile.ttl_secs)),
             common_name: profile.common_name,
             trust_domain: profile.trust_domain,
             per_hour: profile.per_hour,
@@ -158,9 +161,10 @@ fn row(profile: CertProfile) -> Row {
     plain_row(vec![profile.name, allows, profile.r#use, profile.ttl, profile.max_ttl])
 }
 
-/// Formats a lifetime exactly, in the syntax of `--ttl`.
-fn lifetime(secs: u64) -> String {
+/// Formats a lifetime exactly, in the syntax of `--ttl`. A default is marked, as ACME has its own.
+fn lifetime(configured: Option<u64>, default_secs: u64) -> String {
+    let (secs, mark) = configured.map_or((default_secs, " (default)"), |secs| (secs, ""));
     let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
     let (size, unit) = units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
-    if secs == 0 { "default".to_owned() } else { format!("{}{unit}", secs / size) }
+    format!("{}{unit}{mark}", secs / size)
 }

@@ -83,6 +83,7 @@ fn new_signer_and_aborted_rotation_keep_the_root() {
     let (_daemon, sh) = (node.start_cluster(), shell(&node));
     sh.prints("coffer cert ca", "no CA for workloads yet");
     let unused = sh.ok("coffer cert roots");
+    sh.prints("coffer cert ca", "in 10 years");
     sh.prints("coffer cert ca rotate --root", "The rotation has ended");
     assert_ne!(sh.ok("coffer cert roots"), unused);
 

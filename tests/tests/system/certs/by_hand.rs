@@ -113,6 +113,7 @@ fn refusals_say_what_the_profile_allows() {
     sh.fails(&sign("good"), "it allows b.example");
     sh.prints("coffer cert profile ls", "b.example, 10.0.0.0/24 (with wildcards)");
     assert_eq!(sh.ok("coffer cert profile inspect -f '{{.MaxTTL}} {{.Use}}' shop"), "10d both");
+    assert_eq!(sh.ok("coffer cert profile inspect -f '{{.TTL}}' shop"), "7d (default)");
     sh.ok("coffer cert profile rm shop");
     sh.fails(&sign("good"), "not found");
     // Completion offers nothing if the daemon takes more than a second.
