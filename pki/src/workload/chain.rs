@@ -191,6 +191,11 @@ impl Ca {
         {
             return Err(CaError::NotCa);
         }
+        // The subject is copied into every certificate, and x509-parser accepts damaged ones.
+        yasna::parse_der(parsed.subject().as_raw(), |name| {
+            name.collect_sequence_of(|rdn| rdn.read_der())
+        })
+        .map_err(|_| CaError::Malformed)?;
         let mut ca = Self {
             der: der.to_vec(),
             subject: parsed.subject().as_raw().to_vec(),
@@ -236,7 +241,7 @@ impl Ca {
         }
         let scheme = SignatureScheme::of(&parsed.signature).ok_or(CaError::Algorithm)?;
         let (content, signature) = (parsed.tbs_certificate.as_ref(), &parsed.signature_value.data);
-        let is_signed = scheme.is_canonical(der, content, signature)
+        let is_signed = encode::signed(content, &scheme.der(), signature) == der
             && self.verifier.signed(scheme, content, signature);
         if is_signed { Ok(()) } else { Err(CaError::Issuer) }
     }
