@@ -43,7 +43,7 @@ use crate::args::{
 };
 use crate::commands::tasks::TaskScope;
 use crate::exit::Failure;
-use crate::host::{Host, HostSelection, ReadConsistency};
+use crate::host::{Host, HostSelection};
 use crate::out;
 
 /// Runs a command to completion.
@@ -81,10 +81,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
         Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
         Command::Completion { shell } => completion::script(shell),
-        Command::Complete { typed } => {
-            let host = host()?.reading(ReadConsistency::Stale);
-            completion::complete(&host, &typed).await
-        }
+        Command::Complete { typed } => completion::complete(&host()?, &typed).await,
         Command::Man { directory } => man::write(&directory),
         Command::Version(format) => version::show(choice, format).await,
     }

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::complete::{self, Completion, Kind};
 use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
-use crate::host::Host;
+use crate::host::{Host, ReadConsistency};
 use crate::out;
 
 /// The timeout for fetching names. It is short because the user is in the middle of typing.
@@ -62,7 +62,10 @@ pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failur
 }
 
 async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
-    let client = Client::connect(host).await?;
+    // The certificate calls do not support stale reads.
+    let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
+    let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
+    let client = Client::connect(&host.reading(consistency)).await?;
     let values = async |class| {
         let found = client.list_secrets(class, Vec::new()).await?;
         Ok(found.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())

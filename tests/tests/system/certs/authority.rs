@@ -173,8 +173,8 @@ fn an_organization_signs_and_replaces_the_signing_ca() {
 fn a_chain_under_the_node_root_is_refused() {
     let Some(node) = Node::for_test() else { return };
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
-    // The nodes' root cannot have repeated attributes in its name.
-    sh.ok(&ORGANIZATION.replace("/DC=example", ""));
+    // The nodes' root cannot have domain components in its name.
+    sh.ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
     sh.ok("coffer swarm ca --rotate -d --ca-cert root.pem --ca-key root.key");
     sh.fails("cat issuing.pem root.pem | coffer cert ca import --key issuing.key -", "nodes' root");
 }
