@@ -24,7 +24,8 @@ pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
 
 /// Fetches a page, or returns `None` if the server is not listening.
 pub fn try_http_get(addr: &str, path: &str) -> Option<HttpResponse> {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\n\r\n");
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\nConnection: close\r\n\r\n");
     let answer = exchange(addr, request.as_bytes()).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;

@@ -109,6 +109,8 @@ fn task_is_blocked_from_node_port_but_not_others() {
     let api = api.rsplit_once(':').unwrap().0;
     let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
     let Some(_daemon) = started(&node, "can reach the node port") else { return };
+    // The daemon's own flag takes precedence, but the cluster's port is reserved as well.
+    node.coffer(&["swarm", "update", "--api-addr", "2375"]).assert_ok();
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
     let other = TcpListener::bind((host, 0)).unwrap();
     let other = other.local_addr().unwrap().port();
@@ -121,6 +123,7 @@ fn task_is_blocked_from_node_port_but_not_others() {
             // Binding is blocked too, or a task could take over the port while the daemon is down.
             (format!("socket().bind(('127.0.0.77', {port}))"), "EPERM"),
             ("socket().bind(('127.0.0.77', 2376))".into(), "EPERM"),
+            ("socket().bind(('127.0.0.77', 2375))".into(), "EPERM"),
             (format!("socket().connect(('{api}', 2376))"), "ok"),
             (format!("socket().connect(('{host}', {other}))"), "ok"),
             ("create_server(('', 0))".into(), "ok"),
