@@ -269,7 +269,7 @@ async fn reload_command_is_killed_on_timeout() {
     let (mut prober, mark) = (task.prober(), mark());
     let command = Notification::Command(format!("sleep 1000; : {mark}"));
     assert_eq!(prober.notify(command, Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
-    assert!(processes_with(&mark).is_empty());
+    until("the command has exited", || processes_with(&mark).is_empty()).await;
     task.stop_handle().signal(9).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
 }

@@ -319,7 +319,8 @@ fn files_do_not_change_while_the_command_runs() {
 #[test]
 fn key_and_failed_command_survive_a_killed_daemon() {
     let Some([manager, worker]) = cluster::nodes() else { return };
-    let (first, _worker) = (manager.start_cluster(), Daemon::start(&worker, worker.supervisor()));
+    let (first, supervised) =
+        (manager.start_cluster(), Daemon::start(&worker, worker.supervisor()));
     cluster::add_worker(&worker, &manager);
     // On SIGUSR2, the task proves that it has read its files by starting a process.
     let done = marker(&manager, "done");
@@ -344,6 +345,7 @@ fn key_and_failed_command_survive_a_killed_daemon() {
     assert_eq!(wait_for_status(&manager, "web", is_settled)[0].task_id, before.task_id);
     let expected = [before.serial.clone(), before.serial];
     wait_until("the command has run", || reads(&manager, "web").ends_with(&expected));
+    supervised.stop();
 }
 
 #[test]
