@@ -171,7 +171,7 @@ pub const WARNINGS: &[Warning] = &[
         "restarts_roll_node_by_node_and_stop_on_failure",
     ),
     other(
-        "the API port of manager {name} is closed",
+        "manager {name} cannot use the API port's address",
         &[],
         "every_manager_follows_the_api_port_setting",
     ),

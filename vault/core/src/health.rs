@@ -366,7 +366,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
     if let Some(problem) = &facts.listen_problem {
         all.push(warning(
             false,
-            format!("the API port of manager {name} is closed: {problem}"),
+            format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer swarm update --api-addr IP:PORT",
         ));
     }
@@ -374,7 +374,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
-            "rotate or roll back the secrets until they match; for their names, run: coffer swarm api",
+            "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer swarm api",
         ));
     }
     if let Some(trouble) = &facts.trouble {

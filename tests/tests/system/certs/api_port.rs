@@ -79,6 +79,8 @@ fn every_manager_follows_the_api_port_setting() {
     cluster::demote(first, &worker);
     wait_until("the demoted manager stops listening", || !is_open(third));
 
+    refused(first.coffer(&words("swarm update --api-addr 203.0.113.9:2376")), "cannot listen");
+    assert!(serves(first, &ca), "a mistake must not close the old address");
     let moved = api_addr(first).replace(":2376", ":2375");
     assert!(as_root(second, "swarm update --api-addr 2375").contains(&moved));
     assert!(TcpStream::connect(&moved).is_ok() && !nodes.iter().any(is_open));
@@ -115,6 +117,11 @@ fn operators_certificate_is_reloaded_when_rotated() {
     refused(update("--api-cert cert --api-key other"), "does not match");
     refused(update("--api-cert cert"), "PEM key");
     refused(update("--api-cert missing"), "not found");
+    let mut expired = rcgen::CertificateParams::default();
+    expired.not_after = rcgen::date_time_ymd(2000, 1, 1);
+    let expired = expired.self_signed(&rcgen::KeyPair::from_pem(&old_key).unwrap()).unwrap();
+    node.secret("expired", expired.pem().as_bytes());
+    refused(update("--api-cert expired --api-key key"), "has expired");
     assert!(!is_open(&node));
     update("--api-cert cert --api-key key").assert_ok();
     assert_eq!(as_root(&node, "swarm api --ca"), old.trim());
@@ -150,6 +157,7 @@ fn only_admins_can_change_the_api_port() {
     admin.coffer_reading("secret rotate tls -", &both()).succeeded();
     refused(developer.coffer_reading("secret rotate tls -", &both()), "API port's certificate");
     refused(developer.coffer("secret rollback tls"), "API port's certificate");
+    refused(developer.coffer("secret destroy tls --version 1 --yes"), "API port's certificate");
     refused(developer.coffer("swarm update --api-addr none"), "may");
     // The connection outlives the port for long enough to deliver the result.
     assert!(admin.coffer("swarm update --api-addr none").assert_ok().contains("off"));
@@ -215,4 +223,24 @@ fn roots_and_revocation_lists_are_public() {
     openssl.args(words("crl -inform DER -noout -text -in")).arg(file);
     assert!(Run::of(&mut openssl, b"").assert_ok().contains(&serial.to_uppercase()));
     assert_eq!(http_get(&addr, "/certs/crl/other.der").status, 404);
+}
+
+#[test]
+fn workload_certificates_cannot_log_in() {
+    let Some([node]) = nodes() else { return };
+    let (own, own_key) = pair();
+    let environment = [("CA", &own), ("CERT", &own), ("KEY", &own_key)].map(|(name, pem)| {
+        let path = node.scratch().path(name);
+        fs::write(&path, pem).unwrap();
+        (format!("COFFERD_TLS_{name}"), path.display().to_string())
+    });
+    let node = node.with_environment(environment.into());
+    let daemon = node.start_cluster();
+    fs::write(node.scratch().path("CA"), as_root(&node, "cert roots")).unwrap();
+    as_root(&node, "swarm update --api-addr 2376");
+    let web = node.scratch().path("web").display().to_string();
+    as_root(&node, &format!("cert issue web --use client -o {web}"));
+    let ping = format!("-i --cert {web}/cert.pem --key {web}/key.pem https://{NAME}/_ping");
+    assert!(curl(&node, &own, &ping).stdout.starts_with("HTTP/1.1 401"));
+    wait_until("the reason is logged", || daemon.log().contains("a workload certificate cannot"));
 }

@@ -78,7 +78,8 @@ impl State {
                 Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id))
             }
             SecretAction::DestroyVersion(class, one) => {
-                Vec::from_iter(self.need_on_value(Verb::Remove, *class, one.id))
+                let own = self.need_on_value(Verb::Remove, *class, one.id);
+                own.into_iter().chain(self.need_for_api_secret(one.id)).collect()
             }
             SecretAction::EndCanary(_) => on_cluster(),
         }

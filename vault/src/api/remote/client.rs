@@ -4,14 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_manager::meters::Meters;
 use coffer_os::clock;
 use coffer_pki::client::ClientCertificate;
+use coffer_pki::workload::Serial;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::files::ClientTrust;
+use crate::node::Daemon;
 
 /// How often to check for changed files and expired certificates.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,6 +30,8 @@ pub(super) enum ClientRejection {
     Server,
     #[error("a node certificate cannot be used as a client certificate")]
     Node,
+    #[error("a workload certificate cannot be used as a client certificate")]
+    Workload,
     #[error("this daemon is shutting down")]
     Ending,
 }
@@ -38,7 +41,7 @@ pub(super) struct Client {
     chain: Vec<CertificateDer<'static>>,
     pub(super) certificate: ClientCertificate,
     present: watch::Receiver<Option<Arc<ClientTrust>>>,
-    meters: Arc<Meters>,
+    daemon: Arc<Daemon>,
     /// The earliest expiry time in the client's chain.
     good_until_secs: u64,
 }
@@ -47,12 +50,12 @@ impl Client {
     pub(super) fn of(
         chain: &[CertificateDer<'_>],
         present: watch::Receiver<Option<Arc<ClientTrust>>>,
-        meters: Arc<Meters>,
+        daemon: Arc<Daemon>,
     ) -> Result<Self, ClientRejection> {
         let chain: Vec<_> = chain.iter().map(|one| one.clone().into_owned()).collect();
         let certificate = chain.first().and_then(|own| ClientCertificate::read(own));
         let certificate = certificate.ok_or(ClientRejection::Unreadable)?;
-        Ok(Self { chain, certificate, present, meters, good_until_secs: 0 })
+        Ok(Self { chain, certificate, present, daemon, good_until_secs: 0 })
     }
 
     /// Checks the client, verifying its chain again if the files have changed or a certificate has
@@ -71,7 +74,7 @@ impl Client {
             self.good_until_secs = self.next_end_secs(now_secs);
         }
         let certificate = &self.certificate;
-        if self.meters.clients.is_server_key(&certificate.key) {
+        if self.daemon.meters().clients.is_server_key(&certificate.key) {
             return Err(ClientRejection::Server);
         }
         // Node certificates are valid for both server and client use, so a swarm root in `--tls-ca`
@@ -79,10 +82,26 @@ impl Client {
         if certificate.is_of_node {
             return Err(ClientRejection::Node);
         }
+        // An imported workload CA may chain to `--tls-ca`, and any tenant can get its certificates.
+        if self.is_of_workload() {
+            return Err(ClientRejection::Workload);
+        }
         if !certificate.has_purpose {
-            self.meters.clients.record_without_purpose(&certificate.holder);
+            self.daemon.meters().clients.record_without_purpose(&certificate.holder);
         }
         Ok(())
+    }
+
+    fn is_of_workload(&self) -> bool {
+        let ClientCertificate { holder, key, .. } = &self.certificate;
+        let (Some(serial), Ok(manager)) =
+            (Serial::from_bytes(holder.serial()), self.daemon.manager())
+        else {
+            return false;
+        };
+        manager.consensus().with_state(|state| {
+            state.workload().certificate(serial).is_some_and(|record| record.key == *key)
+        })
     }
 
     fn next_end_secs(&self, now_secs: u64) -> u64 {

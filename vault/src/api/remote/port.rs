@@ -8,12 +8,13 @@ use std::sync::Arc;
 use coffer_core::cluster::api_port::ApiSettings;
 use coffer_manager::Manager;
 use coffer_manager::client_certificates::{ApiPort, PortStatus};
+use coffer_os::clock;
 use rustls::sign::CertifiedKey;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::secret_pair::{self, PairError};
+use super::secret_pair;
 use super::{RemoteError, TlsFiles};
 use crate::node::Daemon;
 
@@ -43,6 +44,8 @@ pub(super) struct Port {
     pair: Option<Arc<CertifiedKey>>,
     /// The revision of the settings at which the secrets were last read.
     pair_revision: Option<u64>,
+    /// The time of the last read, if it failed. It is retried every second.
+    pair_failed_secs: Option<u64>,
     root_creation: JoinSet<()>,
     status: PortStatus,
 }
@@ -116,25 +119,44 @@ impl Port {
     }
 
     async fn listen(&mut self, wanted: Option<SocketAddr>) {
-        // Close the old socket first, because the two addresses may overlap.
-        if let Some(old) = self.socket.take_if(|socket| Some(socket.addr) != wanted) {
-            tracing::info!(at = %old.addr, "the API port is closed");
-        }
         let previous = self.status.listen_problem.take();
-        let Some(addr) = wanted.filter(|_| self.socket.is_none()) else { return };
-        match Socket::bind(addr).await {
-            Ok(socket) => self.socket = Some(socket),
-            Err(error) => {
-                self.status.listen_problem = Some(format!("cannot listen on {addr}: {error}"));
-                if self.status.listen_problem != previous {
-                    tracing::error!(%addr, %error, "cannot open the API port; retrying");
-                }
+        if self.socket.as_ref().map(|socket| socket.addr) == wanted {
+            return;
+        }
+        let Some(addr) = wanted else {
+            self.socket = None;
+            tracing::info!("the API port is closed");
+            return;
+        };
+        if let Err(error) = self.move_to(addr).await {
+            self.status.listen_problem = Some(format!("cannot listen on {addr}: {error}"));
+            if self.status.listen_problem != previous {
+                tracing::error!(%addr, %error, "cannot open the API port; retrying");
             }
         }
     }
 
+    /// Binds a new address. On failure the old one stays open, so that a remote admin can undo a
+    /// mistake.
+    async fn move_to(&mut self, addr: SocketAddr) -> io::Result<()> {
+        let mut bound = Socket::bind(addr).await;
+        let is_in_use = bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        // The old socket itself may be in the way, if either address is a wildcard.
+        if let Some(old) = self.socket.take_if(|old| is_in_use && old.addr.port() == addr.port()) {
+            drop(old.listener);
+            bound = Socket::bind(addr).await;
+            if bound.is_err() {
+                self.socket = Some(Socket { listener: TcpListener::bind(old.addr).await?, ..old });
+            }
+        }
+        self.socket = Some(bound?);
+        Ok(())
+    }
+
     fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {
-        if self.pair_revision.replace(revision) == Some(revision) {
+        let now_secs = clock::now().secs();
+        let is_due = self.pair_failed_secs.take_if(|secs| *secs != now_secs).is_some();
+        if self.pair_revision.replace(revision) == Some(revision) && !is_due {
             return;
         }
         let previous = self.status.pair_problem.take();
@@ -149,8 +171,7 @@ impl Port {
         match secret_pair::current(manager, &state, secrets) {
             Ok(pair) => self.pair = Some(pair),
             Err(error) => {
-                // Unlike an invalid value, a failure to decrypt may be temporary.
-                self.pair_revision.take_if(|_| matches!(error, PairError::Value(_)));
+                self.pair_failed_secs = Some(now_secs);
                 self.pair =
                     self.pair.take().or_else(|| secret_pair::earlier(manager, &state, secrets));
                 self.status.pair_problem = Some(error.to_string());

@@ -6,6 +6,8 @@ use coffer_core::id::ObjectId;
 use coffer_core::secret::{Class, Version};
 use coffer_core::state::State;
 use coffer_manager::{Manager, ValueError};
+use coffer_os::clock;
+use coffer_pki::validity::Validity;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -24,6 +26,8 @@ pub(in crate::api) enum PairError {
     Key,
     #[error("the key does not match the certificate")]
     Mismatch,
+    #[error("the certificate has expired or is not valid yet")]
+    Validity,
     #[error("the certificate or key is larger than {PEM_BYTES_MAX} bytes")]
     TooLarge,
     #[error("cannot decrypt the certificate or key: {0}")]
@@ -67,7 +71,12 @@ fn load(
         }
         Ok(manager.open_version(Class::Secret, id, version)?)
     };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(open(chain)?.expose()).collect();
+    let chain = open(chain)?;
+    let validity = Validity::of_first(chain.expose()).ok_or(PairError::Chain)?;
+    if !(validity.not_before_secs..=validity.not_after_secs).contains(&clock::now().secs()) {
+        return Err(PairError::Validity);
+    }
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.expose()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(PairError::Chain)?;
     let key = PrivateKeyDer::from_pem_slice(open(key)?.expose()).map_err(|_| PairError::Key)?;
     match CertifiedKey::from_der(chain, key, &coffer_tls::provider()) {

@@ -38,14 +38,21 @@ impl RemoteCaller {
     pub(super) async fn of(
         shown: &[CertificateDer<'_>],
         from: SocketAddr,
-        daemon: &Daemon,
+        daemon: &Arc<Daemon>,
         present: watch::Receiver<Option<Arc<ClientTrust>>>,
     ) -> Option<Self> {
         let key = ClientCertificate::read(shown.first()?)?.key;
         if let Some(session) = Self::session(daemon, key, from.ip()) {
             return Some(session);
         }
-        let mut client = Client::of(shown, present, Arc::clone(daemon.meters())).ok()?;
+        let mut client = Client::of(shown, present, Arc::clone(daemon)).ok()?;
+        // Another manager may have just created a session for this key, or issued its certificate.
+        if let Ok(manager) = daemon.manager()
+            && (client.verify().is_err()
+                || manager.consensus().with_state(|state| state.workload().authority.is_some()))
+        {
+            timeout(SESSION_SYNC_TIMEOUT, manager.consensus().read()).await.ok();
+        }
         match client.verify() {
             Ok(()) => {
                 let holder = &client.certificate.holder;
@@ -53,14 +60,15 @@ impl RemoteCaller {
                 tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
-            Err(refused @ (ClientRejection::Server | ClientRejection::Node)) => {
+            Err(
+                refused @ (ClientRejection::Server
+                | ClientRejection::Node
+                | ClientRejection::Workload),
+            ) => {
                 tracing::warn!(%from, reason = chain(&refused), "a Docker API client was refused");
             }
             // Every login starts with an unknown key, so this is normal.
             Err(refused) => tracing::debug!(%from, reason = chain(&refused), "unknown client key"),
-        }
-        if let Ok(manager) = daemon.manager() {
-            timeout(SESSION_SYNC_TIMEOUT, manager.consensus().read()).await.ok();
         }
         Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))
     }
