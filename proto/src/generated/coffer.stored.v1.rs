@@ -768,7 +768,7 @@ pub struct CertReport {
 /// ACME. `coffer_core::acme` describes the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcmeAction {
-    #[prost(oneof = "acme_action::Action", tags = "1, 2, 3")]
+    #[prost(oneof = "acme_action::Action", tags = "1, 2, 3, 4")]
     pub action: ::core::option::Option<acme_action::Action>,
 }
 /// Nested message and enum types in `AcmeAction`.
@@ -781,7 +781,18 @@ pub mod acme_action {
         RemoveKey(::prost::alloc::string::String),
         #[prost(message, tag = "3")]
         Client(super::AcmeChange),
+        #[prost(message, tag = "4")]
+        Revoke(super::AcmeRevocation),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeRevocation {
+    #[prost(bytes = "vec", tag = "1")]
+    pub serial: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcmePart {
@@ -852,6 +863,10 @@ pub struct AcmeChange {
     pub signer: ::prost::alloc::vec::Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub nonce: ::core::option::Option<AcmeNonce>,
+    #[prost(uint64, tag = "11")]
+    pub at: u64,
+    #[prost(string, tag = "12")]
+    pub client: ::prost::alloc::string::String,
     #[prost(oneof = "acme_change::Step", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub step: ::core::option::Option<acme_change::Step>,
 }

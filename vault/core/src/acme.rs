@@ -13,9 +13,11 @@ use std::sync::Arc;
 
 use coffer_pki::acme::{AccountKey, NewOrder, Nonce};
 use coffer_pki::public::KeyDigest;
+use coffer_pki::workload::{Reason, Serial};
 
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
+use crate::time::Timestamp;
 use crate::workload::Record;
 pub use key::{Creator, ExternalKey, KeySpec, KeyStatus};
 pub use store::{Acme, SpentNonces};
@@ -31,6 +33,8 @@ pub enum AcmeAction {
     },
     RemoveKey(ObjectId),
     Client(Box<ClientChange>),
+    /// Revokes a certificate for a client, which the text describes for the audit log.
+    Revoke(Serial, Reason, String),
 }
 
 /// A change that a client has signed.
@@ -40,6 +44,11 @@ pub struct ClientChange {
     /// The key that signed the request. It must still be the account's when the change is applied.
     pub signer: KeyDigest,
     pub nonce: Nonce,
+    /// The manager's wall clock. The cluster's clock never goes back, so one wrong reading of it
+    /// would expire every account.
+    pub at: Timestamp,
+    /// The account and address for the audit log.
+    pub client: String,
     pub step: ClientStep,
 }
 

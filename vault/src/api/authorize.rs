@@ -254,13 +254,17 @@ impl CallAudit {
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let (code, touched) = (code_of(response), response.extensions().get::<TouchedObjects>());
         daemon.meters().calls.count(code.into());
-        if self.admitted.audited.is_logged.load(Ordering::Relaxed) {
+        // Nonces and renewal information are public, and ACME clients poll for them.
+        let is_public = matches!(self.call, Some(Call::AcmeNonce | Call::AcmeRenewal));
+        if is_public || self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
         }
         let attribution = self.attribution(daemon, response);
-        let key = self
-            .key
-            .map(|key| if let LimitKey::Address(_) = key { LimitKey::Strangers } else { key });
+        let key = self.key.map(|key| match key {
+            LimitKey::Address(_) if self.call == Some(Call::AcmeSubmit) => LimitKey::AcmeClients,
+            LimitKey::Address(_) => LimitKey::Strangers,
+            _ => key,
+        });
         let touched: Vec<ObjectId> = touched.map_or_else(
             || self.admitted.audited.objects.lock().clone(),
             |one| one.objects.clone(),

@@ -222,7 +222,7 @@ fn finalize_issues_one_certificate_for_the_ordered_names() {
         assert_eq!(as_root(node, "cert ls --all -q").lines().count(), 1);
 
         let in_days = |days: u64| clock::now().plus(days * 86_400_000_000_000);
-        let end = in_days(3);
+        let end = in_days(90);
         let (chain, _) = client.issue(WWW, json!({"notAfter": end.to_second()}));
         assert_eq!(Summary::of_der(&chain[0]).unwrap().not_after_secs, end.secs());
         for (field, days) in [("notAfter", 91), ("notAfter", 0), ("notBefore", 1)] {
@@ -268,6 +268,10 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
         holder.revoke(&next[0], 1).json(200);
         assert_eq!(as_root(node, "cert ls -q"), "");
         let audit = as_root(node, "audit --format json");
+        let account = client.account.as_ref().unwrap().rsplit('/').next().unwrap();
+        for by in [&format!("account {account}"), "the certificate's key"] {
+            assert!(audit.contains(&format!("({by} at 127.")), "{audit}");
+        }
         assert_eq!(
             audit.lines().filter(|it| it.contains(&serial.to_string())).count(),
             2,

@@ -37,12 +37,12 @@ pub struct ExternalKey {
     pub expiry_secs: u64,
 }
 
-/// The identity or built-in group whose rights a key depends on.
+/// The identity whose rights a key depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Creator {
     pub name: SubjectName,
     /// The identity's ID, so that a later identity with the same name does not revive the key.
-    pub id: Option<ObjectId>,
+    pub id: ObjectId,
 }
 
 /// A key's status. Only an open key accepts new accounts, and only suspension affects existing ones.
@@ -166,9 +166,12 @@ impl ExternalKey {
                 lifetime(KEY_TTL_MAX_SECS)
             )));
         }
-        rights.require_login()?;
-        let name = rights.subjects().next().map(SubjectName::parse).transpose().map_err(invalid)?;
-        let creator = name.map(|name| Creator { name, id: rights.identity().map(|one| one.id) });
+        let creator = rights.identity().map(|one| Creator { name: one.name.clone(), id: one.id });
+        if creator.is_none() && !rights.is_root() {
+            return Err(RefusalKind::Denied.because(
+"an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
+));
+        }
         Ok(Self { id, spec, creator, uses: 0, expiry_secs: now.secs().saturating_add(ttl_secs) })
     }
 
@@ -176,7 +179,7 @@ impl ExternalKey {
     pub(crate) fn is_authorized(&self, policy: &Policy, now: Timestamp) -> bool {
         self.creator.as_ref().is_none_or(|creator| {
             let rights = policy.rights_of_subject(&creator.name, now);
-            rights.identity().map(|one| one.id) == creator.id
+            rights.identity().map(|one| one.id) == Some(creator.id)
                 && self.spec.needs().all(|need| rights.binding_for(&need).is_some())
         })
     }

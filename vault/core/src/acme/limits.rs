@@ -28,3 +28,5 @@ pub const ACCOUNT_NONCES_KEPT: usize = 128;
 pub const ACCOUNT_CHANGES: Rate = Rate { burst: 300, every_secs: 10 };
 pub const KEY_CHANGES: Rate = Rate { burst: 3_000, every_secs: 2 };
 pub const CREATOR_CHANGES: Rate = Rate { burst: 6_000, every_secs: 1 };
+/// The rate of attempts to revoke one certificate or to deactivate one account.
+pub const FINAL_CHANGES: Rate = Rate { burst: 4, every_secs: 10 };

@@ -19,6 +19,8 @@ pub enum LimitKey {
     /// All clients of `--api-addr` whose key has no session. The audit log counts them together,
     /// because they can connect from any number of addresses.
     Strangers,
+    /// All ACME clients. The audit log counts them separately, so that they hide no failed logins.
+    AcmeClients,
     Node(NodeId),
     /// All callers with a manager certificate for an unknown key. They are counted together because
     /// anyone with the root CA key can create any number of them.

@@ -15,13 +15,23 @@ use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
 pub use requests::{AcmePlan, AcmeSender};
 
+impl Stamp {
+    /// Names the client in the audit record, ahead of the list of names, which may be truncated.
+    fn audit_client(&mut self, client: &str) {
+        if let Some((_, detail)) = &mut self.audited {
+            detail
+                .insert_str(detail.rfind(" for ").unwrap_or(detail.len()), &format!(" ({client})"));
+        }
+    }
+}
+
 impl State {
     pub fn acme(&self) -> &Acme {
         &self.acme
     }
 
     pub fn acme_key_status(&self, key: &ExternalKey, now: Timestamp) -> KeyStatus {
-        if !key.is_authorized(&self.policy, now) {
+        if !key.is_authorized(&self.policy, now.max(self.clock)) {
             KeyStatus::Suspended
         } else if key.uses >= key.spec.uses_max {
             KeyStatus::UsedUp
@@ -44,7 +54,9 @@ impl State {
                 }))
             }
             // Only a manager that has verified the client's signature proposes this.
-            AcmeAction::Client(_) => vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)],
+            AcmeAction::Client(_) | AcmeAction::Revoke(..) => {
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+            }
         }
     }
 
@@ -65,6 +77,10 @@ impl State {
                 stamp.audit(format!("removed ACME key {id} and its accounts"));
             }
             AcmeAction::Client(change) => self.apply_acme_change(stamp, *change)?,
+            AcmeAction::Revoke(serial, reason, client) => {
+                self.revoke_certificate(stamp, serial, reason).map_err(|_| Refusal::NumberTaken)?;
+                stamp.audit_client(&client);
+            }
         }
         Ok(Outcome::Done)
     }
@@ -98,7 +114,6 @@ impl State {
         let names = key.spec.names().join(", ");
         let detail = format!("created ACME key {id} with profile {profile} for {names}");
         let mut next = Acme::clone(&self.acme);
-        next.sweep(stamp.at.secs());
         next.salt.get_or_insert(salt);
         next.put_key(key);
         next.require_room(id).map_err(|full| RefusalKind::Full.because(full.detail))?;
@@ -115,8 +130,7 @@ impl State {
     ) -> Result<(), Refusal> {
         // The change passed this check before it was proposed, so it can only have lost a race. Its
         // manager then handles the request again, and reports the exact problem.
-        let (next, key, _) =
-            self.acme_after(&change, stamp.at).map_err(|_| Refusal::NumberTaken)?;
+        let (next, key, _) = self.acme_after(&change).map_err(|_| Refusal::NumberTaken)?;
         let account = change.account;
         let event = match change.step {
             ClientStep::Register { .. } => Some("registered"),
@@ -131,9 +145,10 @@ impl State {
             | ClientStep::DeactivateAuthorization(..) => None,
         };
         if let Some(event) = event {
-            let detail = format!("ACME account {account} of key {} {event}", key.id);
+            let detail = format!("ACME account of key {} {event}", key.id);
             stamp.audit_certificate(&key.request(account, Vec::new()), detail);
         }
+        stamp.audit_client(&change.client);
         self.acme = Arc::new(next);
         Ok(())
     }

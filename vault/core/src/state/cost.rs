@@ -6,7 +6,7 @@
 
 use super::State;
 use crate::access::PolicyChange;
-use crate::acme::AcmeAction;
+use crate::acme::{AcmeAction, ClientStep};
 use crate::id::ObjectId;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
@@ -39,6 +39,11 @@ impl State {
                 | SecretAction::DestroyVersion(..)
                 | SecretAction::EndCanary(_),
             ) => of_values(),
+            Action::Acme(AcmeAction::Client(change)) => match &change.step {
+                ClientStep::Order(_, order) => order.identifiers.len(),
+                ClientStep::Finalize { record, .. } => record.request.names.len(),
+                _ => 1,
+            },
             Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
             Action::Cert(CertAction::Record(record, _)) => record.request.names.len(),
             Action::Cert(CertAction::Report(_, reports)) => reports.len(),

@@ -32,6 +32,8 @@ pub const TENANT_RECORD_BYTES_MAX: usize = 192 << 20;
 pub const OWNER_RECORD_BYTES_MAX: usize = 32 << 20;
 /// The part that one service or ACME key can fill.
 pub const HOLDER_RECORD_BYTES_MAX: usize = 16 << 20;
+/// The part that one ACME account can fill.
+pub const ACCOUNT_RECORD_BYTES_MAX: usize = 2 << 20;
 /// Records of expired certificates are kept for this long, or until they fill this much memory.
 pub const EXPIRED_KEPT_SECS: u64 = 30 * DAY_SECS;
 pub const EXPIRED_BYTES_MAX: usize = 32 << 20;

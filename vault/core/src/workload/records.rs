@@ -9,8 +9,9 @@ use coffer_pki::workload::{Name, Revocation, Serial};
 use imbl::{OrdMap, OrdSet};
 
 use super::limits::{
-    EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX,
-    RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH, TENANT_RECORD_BYTES_MAX,
+    ACCOUNT_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX,
+    OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH,
+    TENANT_RECORD_BYTES_MAX,
 };
 use super::request::{CertificateRequest, Holder};
 use crate::access::{AccessRefusal, RefusalKind};
@@ -93,6 +94,9 @@ impl Record {
             return vec![(Total::Archived, usize::MAX)];
         }
         let mut all = vec![(Total::Issuer(self.issuer), usize::MAX)];
+        if let Holder::Acme { account, .. } = self.request.holder {
+            all.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
+        }
         all.extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
         if !self.request.owner.is_empty() {
             all.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{AccessRefusal, RefusalKind};
-use coffer_core::acme::limits::{ACCOUNT_CHANGES, CREATOR_CHANGES, KEY_CHANGES};
+use coffer_core::acme::limits::{ACCOUNT_CHANGES, CREATOR_CHANGES, FINAL_CHANGES, KEY_CHANGES};
 use coffer_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
@@ -26,6 +26,7 @@ pub enum RateLimitKind {
     AcmeAccount,
     AcmeKey,
     AcmeCreator,
+    AcmeFinal,
 }
 
 impl RateLimitKind {
@@ -44,6 +45,7 @@ impl RateLimitKind {
             Self::AcmeAccount => ACCOUNT_CHANGES,
             Self::AcmeKey => KEY_CHANGES,
             Self::AcmeCreator => CREATOR_CHANGES,
+            Self::AcmeFinal => FINAL_CHANGES,
         }
     }
 
@@ -56,6 +58,7 @@ impl RateLimitKind {
             Self::AcmeAccount => "changes by this ACME account",
             Self::AcmeKey => "changes by the accounts of this ACME key",
             Self::AcmeCreator => "changes through one user's ACME keys",
+            Self::AcmeFinal => "attempts at this revocation or deactivation",
         }
     }
 }

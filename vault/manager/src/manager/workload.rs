@@ -245,10 +245,13 @@ impl Manager {
         };
         state.workload().records.require_room(&record)?;
         self.signing.rates.take(request, profile.per_hour(), now)?;
+        // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it.
+        let has_not_after =
+            matches!(request.holder, Holder::Acme { .. }) && request.ttl_secs.is_some();
         let plan = LeafPlan {
             serial: record.serial,
             now_secs: record.issued_secs,
-            ttl_secs: terms.ttl_secs,
+            ttl_secs: terms.ttl_secs + u64::from(has_not_after),
             names: &request.names,
             uri: terms.uri.as_deref(),
             common_name: terms.common_name.as_deref(),

@@ -8,15 +8,16 @@ use coffer_core::acme::{
     SpentNonces,
 };
 use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
 use coffer_pki::acme::{AccountKey, Algorithm, Identifier, NewOrder, Nonce};
-use coffer_pki::workload::DnsPattern;
+use coffer_pki::workload::{DnsPattern, Reason};
 use coffer_proto::stored;
 use coffer_proto::stored::acme_action::Action as Stored;
 use coffer_proto::stored::acme_change::Step;
 use coffer_proto::stored::acme_part::Part;
 
 use super::common::{sealed_from, sealed_to};
-use super::workload::{record_from, record_to, valid};
+use super::workload::{record_from, record_to, serial_from, serial_to, valid};
 use super::{CodecError, access, needed};
 
 pub(super) fn action_to(action: &AcmeAction) -> stored::AcmeAction {
@@ -26,11 +27,18 @@ pub(super) fn action_to(action: &AcmeAction) -> stored::AcmeAction {
             secret: Some(sealed_to(secret)),
             salt: salt.to_string(),
         }),
+        AcmeAction::Revoke(serial, reason, client) => Stored::Revoke(stored::AcmeRevocation {
+            serial: serial_to(*serial),
+            reason: reason.as_str().to_owned(),
+            client: client.clone(),
+        }),
         AcmeAction::RemoveKey(id) => Stored::RemoveKey(id.to_string()),
         AcmeAction::Client(change) => Stored::Client(stored::AcmeChange {
             account: change.account.to_string(),
             signer: change.signer.bytes().to_vec(),
             nonce: Some(nonce_to(change.nonce)),
+            at: change.at.nanos(),
+            client: change.client.clone(),
             step: Some(step_to(&change.step)),
         }),
     };
@@ -44,11 +52,18 @@ pub(super) fn action_from(action: stored::AcmeAction) -> Result<AcmeAction, Code
             secret: sealed_from(new.secret)?,
             salt: ObjectId::parse(&new.salt)?,
         },
+        Stored::Revoke(one) => AcmeAction::Revoke(
+            serial_from(&one.serial)?,
+            valid("reason", Reason::parse(&one.reason))?,
+            one.client,
+        ),
         Stored::RemoveKey(id) => AcmeAction::RemoveKey(ObjectId::parse(&id)?),
         Stored::Client(change) => AcmeAction::Client(Box::new(ClientChange {
             account: ObjectId::parse(&change.account)?,
             signer: access::key_from(&change.signer)?,
             nonce: nonce_from(needed("nonce", change.nonce)?),
+            at: Timestamp::from_nanos(change.at),
+            client: change.client,
             step: step_from(change.step.ok_or(CodecError::UnknownAction)?)?,
         })),
     })
@@ -177,7 +192,7 @@ fn key_to(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
         ip: spec.networks.iter().map(ToString::to_string).collect(),
         uses_max: spec.uses_max,
         creator: creator.as_ref().map(|creator| creator.name.to_string()),
-        creator_id: creator.as_ref().and_then(|creator| Some(creator.id?.to_string())),
+        creator_id: creator.as_ref().map(|creator| creator.id.to_string()),
         uses: *uses,
         expiry_secs: *expiry_secs,
         spent: spent.iter().copied().map(nonce_to).collect(),
@@ -196,7 +211,9 @@ fn key_from(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
             networks: valid("ip", key.ip.iter().map(|text| Network::parse(text).ok()).collect())?,
             uses_max: key.uses_max,
         },
-        creator: name.map(|name| Creator { name, id }),
+        creator: name
+            .map(|name| needed("creator", id).map(|id| Creator { name, id }))
+            .transpose()?,
         uses: key.uses,
         expiry_secs: key.expiry_secs,
     })

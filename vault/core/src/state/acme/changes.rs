@@ -18,9 +18,8 @@ impl State {
     pub fn acme_after(
         &self,
         change: &ClientChange,
-        now: Timestamp,
     ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
-        let mut next = Acme::clone(&self.acme);
+        let (mut next, now) = (Acme::clone(&self.acme), change.at);
         next.sweep(now.secs());
         if let ClientStep::Register { external_key, key, contacts } = &change.step {
             let is_open =
@@ -59,7 +58,7 @@ impl State {
             return Err(ProblemKind::Deactivated.because("this account is deactivated"));
         }
         let key = self.acme.key(account.external_key);
-        key.filter(|key| key.is_authorized(&self.policy, now)).cloned().ok_or_else(|| {
+        key.filter(|key| key.is_authorized(&self.policy, now.max(self.clock))).cloned().ok_or_else(|| {
             ProblemKind::Unauthorized.because(
                 "the creator of this account's external account key may no longer use its profile; see: coffer cert acme ls",
             )

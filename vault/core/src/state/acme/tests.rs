@@ -9,7 +9,7 @@ use crate::acme::limits::{IDLE_ACCOUNT_SECS, ORDER_SECS};
 use crate::acme::{Creator, KeySpec, SpentNonces};
 use crate::state::command::Action;
 use crate::state::tests::{at, cluster, sealed};
-use crate::workload::Record;
+use crate::workload::{CertificateRequest, Record, Records};
 
 const SECOND: u64 = 1_000_000_000;
 const NAME: &str = "a.web.coffer.internal";
@@ -20,6 +20,22 @@ fn id(n: u64) -> ObjectId {
 
 fn public(account: ObjectId) -> AccountKey {
     AccountKey { algorithm: Algorithm::EdDsa, bytes: account.as_bytes().to_vec() }
+}
+
+fn record(n: u8, request: CertificateRequest) -> Record {
+    Record {
+        serial: Serial::from_random([n; 20]),
+        issuer: id(1),
+        key: public(id(1)).digest(),
+        request,
+        profile_version: 0,
+        issued_secs: 1,
+        expiry_secs: 9,
+        index: 0,
+        revoked: None,
+        is_replaced: false,
+        is_archived: false,
+    }
 }
 
 /// A cluster and its time in seconds. Each new object's ID is the index of the previous entry.
@@ -40,7 +56,7 @@ impl Fixture {
             names: Names::all(),
             until: FOREVER,
         });
-        Creator { name, id: Some(id(n)) }
+        Creator { name, id: id(n) }
     }
 
     fn key(&mut self, creator: Option<Creator>) -> Option<ObjectId> {
@@ -54,8 +70,15 @@ impl Fixture {
     /// Applies a change even if its check fails, as a manager with a stale view would.
     fn change(&mut self, account: ObjectId, step: ClientStep) -> Result<(), ProblemKind> {
         let nonce = Nonce { at_nanos: self.1 * SECOND, random: self.0.index };
-        let change = ClientChange { account, signer: public(account).digest(), nonce, step };
-        let checked = self.0.acme_after(&change, Timestamp::from_nanos(self.1 * SECOND));
+        let change = ClientChange {
+            account,
+            signer: public(account).digest(),
+            nonce,
+            step,
+            at: Timestamp::from_nanos(nonce.at_nanos),
+            client: String::new(),
+        };
+        let checked = self.0.acme_after(&change);
         let before = Arc::clone(&self.0.acme);
         assert_eq!(
             self.run(AcmeAction::Client(Box::new(change))) == Outcome::Done,
@@ -99,6 +122,21 @@ fn keys_orders_and_idle_accounts_expire() {
 }
 
 #[test]
+fn accounts_survive_a_clock_that_was_ahead() {
+    let (mut fixture, _, account) = with_account();
+    fixture.0.clock = Timestamp::from_nanos(4 * IDLE_ACCOUNT_SECS * SECOND);
+    fixture.order(account).unwrap();
+}
+
+#[test]
+fn caller_without_an_identity_cannot_create_keys() {
+    let (Fixture(state, _), id, _) = with_account();
+    let (spec, now) = (state.acme.key(id).unwrap().spec.clone(), state.clock);
+    let created = ExternalKey::new(id, spec, &state.policy.rights_of_user(None, now), now, 60);
+    assert_eq!(created.unwrap_err().kind, RefusalKind::Denied);
+}
+
+#[test]
 fn acme_storage_is_limited_per_account_key_and_creator() {
     let (mut fixture, key, account) = with_account();
     let [pat, sam] = [("pat", 1), ("sam", 2)].map(|(name, n)| Some(fixture.user(name, n)));
@@ -138,21 +176,22 @@ fn finalize_is_checked_again_when_applied() {
         state.final_request(state.acme.account(account).unwrap(), &order, now).unwrap();
     // The profile allows this name, but the key does not.
     request.names.push(Name::parse("b.web.coffer.internal").unwrap());
-    let record = Box::new(Record {
-        serial: Serial::from_random([1; 20]),
-        issuer: id,
-        key: public(id).digest(),
-        request,
-        profile_version: 0,
-        issued_secs: 1,
-        expiry_secs: 9,
-        index: 0,
-        revoked: None,
-        is_replaced: false,
-        is_archived: false,
-    });
+    let record = Box::new(record(1, request));
     let step = ClientStep::Finalize { order: id, record, chain: String::new() };
     assert_eq!(fixture.change(account, step), Err(ProblemKind::Unauthorized));
+}
+
+#[test]
+fn one_account_cannot_fill_its_keys_certificate_records() {
+    let (fixture, key, account) = with_account();
+    let names = vec![Name::parse(&("a.".repeat(120) + "b")).unwrap(); 100];
+    let request = |account| fixture.0.acme.key(key).unwrap().request(account, names.clone());
+    let mut records = Records::default();
+    for n in 0..100 {
+        records.insert(record(n, request(account)));
+    }
+    let has_room = |account| records.require_room(&record(100, request(account))).is_ok();
+    assert_eq!([account, id(99)].map(has_room), [false, true]);
 }
 
 #[test]

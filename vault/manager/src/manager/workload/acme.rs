@@ -12,8 +12,7 @@ use coffer_core::keys::seal::wipe_stack;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::state::{AcmePlan, State};
-use coffer_core::time::Timestamp;
-use coffer_core::workload::{CertAction, Holder};
+use coffer_core::workload::Holder;
 use coffer_os::{clock, entropy};
 use coffer_pki::acme::{Jws, Nonce, Problem};
 use coffer_pki::pem::encode_url;
@@ -58,7 +57,7 @@ impl Manager {
             };
             let (id, secret) = self.seal_workload_key(&state, &bytes);
             let rights = self.rights(&state, context);
-            let key = Box::new(ExternalKey::new(id, spec, &rights, self.now(), ttl_secs)?);
+            let key = Box::new(ExternalKey::new(id, spec, &rights, clock::now(), ttl_secs)?);
             let action = AcmeAction::CreateKey { key, secret, salt: new_id() };
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)
@@ -75,7 +74,7 @@ impl Manager {
             self.catch_up().await?;
         }
         let random = u64::from_le_bytes(entropy::random());
-        let nonce = Nonce { at_nanos: self.now().nanos(), random };
+        let nonce = Nonce { at_nanos: clock::now().nanos(), random };
         Ok(self.consensus.with_state(|state| nonce.encode(state.acme().salt())))
     }
 
@@ -98,12 +97,15 @@ impl Manager {
         is_first: bool,
     ) -> Result<AcmeReply, CertError> {
         let (state, now) = (self.read().await?.state, clock::now());
-        let sender = state.authenticate_acme(jws, url, self.now())?;
+        let sender = state.authenticate_acme(jws, url, now)?;
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
         if sender.account.is_some() && is_first {
             context.note(&format!("ACME account {account}"));
             self.signing.nonces.spend(&state, account, sender.nonce)?;
         }
+        let address = context.actor.as_ref().and_then(|actor| actor.address);
+        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        let client = format!("account {account} at {address}");
         let open = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
         let (step, binding) = match state.plan_acme(&sender, new_id(), now, open)? {
             AcmePlan::Reply(reply) => return Ok(reply),
@@ -120,17 +122,32 @@ impl Manager {
                 }
                 (ClientStep::Finalize { order, record: Box::new(record), chain }, None)
             }
-            // A certificate can be revoked only once, so this needs no nonce and no rate limit.
+            // A certificate can be revoked only once, so the cluster need not record the nonce.
             AcmePlan::Revoke(serial, reason) => {
-                return match self.act(Action::Cert(CertAction::Revoke(serial, reason))).await {
-                    Err(CallError::Refused(_)) => Err(Refusal::NumberTaken.into()),
-                    other => Ok(other.map(|_| AcmeReply::Revoked)?),
-                };
+                let by_key = || format!("the certificate's key at {address}");
+                let client = sender.account.as_ref().map_or_else(by_key, |_| client);
+                let id = ObjectId::from_entropy(
+                    *serial.bytes().last_chunk().expect("a serial number has 20 bytes"),
+                );
+                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(id))?;
+                self.act_in_turn(
+                    &state,
+                    LimitKey::AcmeClients,
+                    AcmeAction::Revoke(serial, reason, client),
+                )
+                .await?;
+                return Ok(AcmeReply::Revoked);
             }
         };
-        let change =
-            ClientChange { account, signer: sender.key.digest(), nonce: sender.nonce, step };
-        Ok(match (self.propose_acme(&state, change, now).await?, binding) {
+        let change = ClientChange {
+            account,
+            signer: sender.key.digest(),
+            nonce: sender.nonce,
+            at: now,
+            client,
+            step,
+        };
+        Ok(match (self.propose_acme(&state, change).await?, binding) {
             (AcmeReply::Account(new), Some(binding)) => AcmeReply::NewAccount(new, binding),
             (reply, _) => reply,
         })
@@ -140,15 +157,35 @@ impl Manager {
         &self,
         state: &State,
         change: ClientChange,
-        now: Timestamp,
     ) -> Result<AcmeReply, CertError> {
-        let (_, key, reply) = state.acme_after(&change, now)?;
-        // Finalizing was counted before signing, and a thief must not be able to block deactivation.
-        if !matches!(change.step, ClientStep::Finalize { .. } | ClientStep::Deactivate) {
-            self.count_acme_change(state, key.id, change.account)?;
+        let (_, key, reply) = state.acme_after(&change)?;
+        self.require_agreed_clock()?;
+        match change.step {
+            // This was counted before signing.
+            ClientStep::Finalize { .. } => {}
+            // A thief who uses up the account's allowance must not be able to block this.
+            ClientStep::Deactivate => {
+                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(change.account))?
+            }
+            _ => self.count_acme_change(state, key.id, change.account)?,
         }
-        self.act(Action::Acme(AcmeAction::Client(Box::new(change)))).await?;
+        let payer = LimitKey::Identity(key.creator.as_ref().map_or(key.id, |creator| creator.id));
+        self.act_in_turn(state, payer, AcmeAction::Client(Box::new(change))).await?;
         Ok(reply)
+    }
+
+    /// Proposes a client's change within `payer`'s share of the proposal queue.
+    async fn act_in_turn(
+        &self,
+        state: &State,
+        payer: LimitKey,
+        action: AcmeAction,
+    ) -> Result<(), CallError> {
+        let action = Action::Acme(action);
+        let turn = self.turns.take(payer, state.cost(&action)).await;
+        let acted = self.act(action).await;
+        turn.finish();
+        acted.map(drop)
     }
 
     /// Applies the narrowest limit first, so that refused requests do not use up a wider one.
@@ -164,7 +201,7 @@ impl Manager {
         }
         self.count(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
         let creator = state.acme().key(key).and_then(|key| key.creator.as_ref());
-        let creator = creator.map(|one| LimitKey::Identity(one.id.unwrap_or(ObjectId::LEAST)));
+        let creator = creator.map(|one| LimitKey::Identity(one.id));
         creator.map_or(Ok(()), |creator| self.count(RateLimitKind::AcmeCreator, creator))
     }
 }

@@ -6,6 +6,7 @@ use coffer_core::acme::{
     SpentNonces,
 };
 use coffer_pki::acme::{AccountKey, Algorithm, Identifier, NewOrder, Nonce};
+use coffer_pki::workload::{Reason, Serial};
 
 use super::*;
 
@@ -17,7 +18,7 @@ fn id(n: u8) -> ObjectId {
 
 fn key() -> ExternalKey {
     let spec = KeySpec::parse("shop", "web", &["*.a.b".into()], &["10.0.0.0/8".into()], 3).unwrap();
-    let creator = Some(Creator { name: SubjectName::parse("pat").unwrap(), id: Some(id(9)) });
+    let creator = Some(Creator { name: SubjectName::parse("pat").unwrap(), id: id(9) });
     ExternalKey { id: id(1), spec, creator, uses: 2, expiry_secs: 7 }
 }
 
@@ -45,11 +46,18 @@ fn acme_commands_round_trip() {
         ClientStep::Order(id(3), contents()),
         ClientStep::DeactivateAuthorization(id(3), 1),
     ];
-    let change =
-        |step| ClientChange { account: id(2), signer: public().digest(), nonce: NONCE, step };
+    let change = |step| ClientChange {
+        account: id(2),
+        signer: public().digest(),
+        nonce: NONCE,
+        at: Timestamp::from_nanos(7),
+        client: "c".into(),
+        step,
+    };
     let changes = steps.map(|step| AcmeAction::Client(Box::new(change(step))));
     let create = AcmeAction::CreateKey { key: Box::new(key()), secret: sealed(1), salt: id(8) };
-    let all = [create, AcmeAction::RemoveKey(id(1))].into_iter().chain(changes);
+    let revoke = AcmeAction::Revoke(Serial::from_random([1; 20]), Reason::Superseded, "c".into());
+    let all = [create, revoke, AcmeAction::RemoveKey(id(1))].into_iter().chain(changes);
     let encoded = all.map(Action::Acme).map(payload).flat_map(|payload| {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
