@@ -2,7 +2,7 @@
 //! of signing costs other writers, and the signing rate compared with node certificates and OpenBao.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bench::creates::Creator;
 use bench::daemon::{Daemon, Scratch, sibling};
@@ -192,11 +192,13 @@ impl Bench {
         let program =
             self.args.bao.clone().map_or_else(|| openbao::download(download.path()), Ok)?;
         let bao = OpenBao::start(&program, &self.args.dir, DOMAIN).await?;
-        let joined = nodes::join(&self.managers, self.args.clients).await?;
         let pids: Vec<_> = self.managers.iter().map(Daemon::pid).collect();
         let [mut with_nodes, mut with_bao, mut cpu] = [const { Vec::new() }; 3];
         for _ in 0..self.args.rounds {
-            let of_nodes = nodes::renew(&joined, time).await? as f64 / time.as_secs_f64();
+            let joined = nodes::join(&self.managers, self.args.clients).await?;
+            let start = Instant::now();
+            let of_nodes =
+                nodes::renew(&joined, time).await? as f64 / start.elapsed().as_secs_f64();
             let ours = load(self.signers.clone(), time, &pids, &[]).await?;
             let mut clients = Vec::new();
             for Signer { csr, name, .. } in &self.signers {

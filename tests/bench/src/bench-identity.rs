@@ -2,7 +2,7 @@
 //! three-manager cluster, and full handshakes compared with plain rustls.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bench::daemon::{Daemon, sibling};
 use bench::figures::{Table, median};
@@ -111,9 +111,11 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     let mut issued = Measurement::default();
     let mut used = Vec::new();
     for _ in 0..args.rounds {
+        let fresh = nodes::join(&managers, args.nodes).await?;
+        let start = Instant::now();
         let meter = machine::Meter::start(&managers.iter().map(Daemon::pid).collect::<Vec<_>>());
-        let renewed = nodes::renew(&joined, secs).await?;
-        issued.0.push(renewed as f64 / secs.as_secs_f64());
+        let renewed = nodes::renew(&fresh, secs).await?;
+        issued.0.push(renewed as f64 / start.elapsed().as_secs_f64());
         let servers: Duration = meter.used().servers.iter().sum();
         used.push(servers.as_secs_f64() * 1e6 / (renewed as f64).max(1.0));
     }

@@ -2,8 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use coffer_core::limits::RENEWALS_MAX;
 use coffer_pki::csr;
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::pem::pem_to_der;
@@ -26,8 +28,6 @@ use crate::wire::Wire;
 
 /// The server name in every manager's certificate.
 pub const MANAGER: &str = "swarm-manager";
-/// The number of pregenerated CSRs that each node cycles through.
-const REQUESTS: usize = 64;
 
 /// A TLS client, with or without a node certificate.
 #[derive(Clone)]
@@ -130,20 +130,21 @@ fn requests() -> Result<Vec<Vec<u8>>, Failure> {
         let key = KeyDocument::generate(&random)?;
         Ok(csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes())
     };
-    (0..REQUESTS).map(one).collect()
+    (0..RENEWALS_MAX).map(one).collect()
 }
 
 /// Renews every node's certificate in a loop, changing the key each time. Returns the total number
-/// of renewals.
+/// of renewals. Stops early when a node reaches its limit, so each round needs new nodes.
 pub async fn renew(joined: &Joined, time: Duration) -> Result<usize, Failure> {
-    let end = Instant::now() + time;
+    let (end, is_over) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
     let mut tasks = JoinSet::new();
     for node in &joined.nodes {
         let (mut calls, requests) = (node.calls.clone(), node.requests.clone());
+        let is_over = Arc::clone(&is_over);
         tasks.spawn(async move {
             let mut done = 0;
-            for csr in requests.iter().cycle() {
-                if Instant::now() >= end {
+            for csr in &requests {
+                if Instant::now() >= end || is_over.load(Ordering::Relaxed) {
                     break;
                 }
                 let asked = swarmkit::IssueNodeCertificateRequest {
@@ -153,6 +154,7 @@ pub async fn renew(joined: &Joined, time: Duration) -> Result<usize, Failure> {
                 calls.issue_node_certificate(asked).await?;
                 done += 1;
             }
+            is_over.store(true, Ordering::Relaxed);
             Ok::<usize, tonic::Status>(done)
         });
     }
