@@ -84,6 +84,9 @@ pub(crate) enum CertCommand {
         /// Reason to publish in the revocation list
         #[arg(long, default_value = "unspecified", value_parser = Reason::ALL.map(Reason::as_str))]
         reason: String,
+        /// Revoke a whole serial number that has no record, such as one from before a restore
+        #[arg(long)]
+        unlisted: bool,
         /// Do not ask for confirmation on a terminal
         #[arg(short, long)]
         yes: bool,

@@ -61,9 +61,17 @@ impl Client {
         self.request(self.certs_client().inspect(request)).await
     }
 
-    pub(crate) async fn revoke_cert(&self, serial: &str, reason: &str) -> Result<(), CallError> {
-        let request =
-            v1::RevokeCertRequest { serial: serial.to_owned(), reason: reason.to_owned() };
+    pub(crate) async fn revoke_cert(
+        &self,
+        serial: &str,
+        reason: &str,
+        is_unlisted: bool,
+    ) -> Result<(), CallError> {
+        let request = v1::RevokeCertRequest {
+            serial: serial.to_owned(),
+            reason: reason.to_owned(),
+            is_unlisted,
+        };
         self.request(self.certs_client().revoke(request)).await.map(drop)
     }
 

@@ -40,8 +40,8 @@ pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure
         CertCommand::Inspect { format, serials } => {
             records::inspect(host, format.as_deref(), &serials).await
         }
-        CertCommand::Revoke { reason, yes, serials } => {
-            records::revoke(host, &reason, yes, &serials).await
+        CertCommand::Revoke { reason, unlisted, yes, serials } => {
+            records::revoke(host, &reason, unlisted, yes, &serials).await
         }
         CertCommand::Roots { crl, format } => {
             let response = Client::connect(host).await?.cert_roots(crl).await?;

@@ -112,6 +112,25 @@ impl Reason {
 pub struct Serial([u8; SERIAL_BYTES]);
 
 impl Serial {
+    /// The bytes that identify the serial number of a workload's certificate, and their position.
+    const MARK: [u8; 4] = [0xc0, 0xff, 0xe4, 0x01];
+    const MARK_AT: std::ops::Range<usize> = 8..12;
+
+    /// Creates a serial number for a workload's certificate. It is marked, so that any node can
+    /// recognize the certificate without a record of it. 126 bits remain random.
+    pub fn for_workload(mut random: [u8; 20]) -> Self {
+        random
+            .iter_mut()
+            .skip(Self::MARK_AT.start)
+            .zip(Self::MARK)
+            .for_each(|(byte, mark)| *byte = mark);
+        Self::from_random(random)
+    }
+
+    pub fn is_of_workload(self) -> bool {
+        self.bytes().get(Self::MARK_AT) == Some(&Self::MARK)
+    }
+
     /// Creates a positive, full-length serial number, whose DER content equals its bytes.
     pub fn from_random(mut bytes: [u8; SERIAL_BYTES]) -> Self {
         bytes[0] = (bytes[0] & 0x3f) | 0x40;

@@ -16851,6 +16851,9 @@ pub struct RevokeCertRequest {
     /// `cessation-of-operation`.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    /// Accepts a whole serial number that has no record. Only admins over `*` may set it.
+    #[prost(bool, tag = "3")]
+    pub is_unlisted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewCertsRequest {

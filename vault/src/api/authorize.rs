@@ -255,7 +255,8 @@ impl CallAudit {
         let (code, touched) = (code_of(response), response.extensions().get::<TouchedObjects>());
         daemon.meters().calls.count(code.into());
         // Nonces and renewal information are public, and ACME clients poll for them.
-        let is_public = matches!(self.call, Some(Call::AcmeNonce | Call::AcmeRenewal));
+        let is_public = matches!(self.call, Some(Call::AcmeNonce | Call::AcmeRenewal))
+            && code != Code::PermissionDenied;
         if is_public || self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
         }

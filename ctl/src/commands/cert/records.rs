@@ -100,18 +100,20 @@ pub(super) async fn inspect(
 pub(super) async fn revoke(
     host: &Host,
     reason: &str,
+    is_unlisted: bool,
     yes: bool,
     serials: &[String],
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     if !yes && io::stdin().is_terminal() {
-        for serial in serials {
+        for serial in serials.iter().filter(|_| !is_unlisted) {
             let cert = client.inspect_cert(serial).await?;
             out::error_line(format_args!("{serial}: {} ({})", cert.names.join(", "), cert.holder));
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
-    each::print_done(serials, async |serial| client.revoke_cert(serial, reason).await).await
+    each::print_done(serials, async |serial| client.revoke_cert(serial, reason, is_unlisted).await)
+        .await
 }
 
 /// Returns a filter's value. An empty one is an error, because the daemon would list everything,

@@ -1,5 +1,7 @@
 //! Tests that the workload CA is sealed, and survives a data key rotation and a restore.
 
+use coffer_pki::pem::pem_to_der;
+use coffer_pki::workload::Serial;
 use coffer_tests::Node;
 
 use super::{IDENTITY, file, save, text};
@@ -12,7 +14,7 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     let _old = old.start_cluster();
     let issue = |node: &Node| {
         let folder = text(&node.scratch().path("tls"));
-        as_root(node, &format!("cert issue -q --profile shop -o {folder}"))
+        as_root(node, &format!("cert issue -q --force --profile shop -o {folder}"))
     };
     as_root(&old, "cert profile create shop --dns shop.test");
     as_root(&old, &format!("cert revoke {}", issue(&old)));
@@ -32,4 +34,14 @@ fn restore_recovers_the_workload_ca_and_its_records() {
         assert_eq!(new.coffer(&words(line)).assert_ok(), old.coffer(&words(line)).assert_ok());
     }
     issue(&new);
+
+    let unknown = issue(&old);
+    assert_eq!(new.coffer(&["cert", "revoke", &unknown]).code, Some(1));
+    as_root(&new, &format!("cert revoke --unlisted {unknown}"));
+    let lists =
+        new.coffer(&["cert", "roots", "--crl"]).assert_ok().replace("X509 CRL", "CERTIFICATE");
+    let serial = Serial::parse(&unknown).unwrap();
+    assert!(
+        pem_to_der(&lists).unwrap().pop().unwrap().windows(20).any(|one| one == serial.bytes())
+    );
 }

@@ -227,7 +227,7 @@ fn roots_and_revocation_lists_are_public() {
 
 #[test]
 fn workload_certificates_cannot_log_in() {
-    let Some([node]) = nodes() else { return };
+    let Some([node, issuer]) = nodes() else { return };
     let (own, own_key) = pair();
     let environment = [("CA", &own), ("CERT", &own), ("KEY", &own_key)].map(|(name, pem)| {
         let path = node.scratch().path(name);
@@ -235,11 +235,12 @@ fn workload_certificates_cannot_log_in() {
         (format!("COFFERD_TLS_{name}"), path.display().to_string())
     });
     let node = node.with_environment(environment.into());
-    let daemon = node.start_cluster();
-    fs::write(node.scratch().path("CA"), as_root(&node, "cert roots")).unwrap();
+    // The certificate comes from another cluster, so this one has no record of it.
+    let (daemon, _other) = (node.start_cluster(), issuer.start_cluster());
+    fs::write(node.scratch().path("CA"), as_root(&issuer, "cert roots")).unwrap();
     as_root(&node, "swarm update --api-addr 2376");
     let web = node.scratch().path("web").display().to_string();
-    as_root(&node, &format!("cert issue web --use client -o {web}"));
+    as_root(&issuer, &format!("cert issue web --use client -o {web}"));
     let ping = format!("-i --cert {web}/cert.pem --key {web}/key.pem https://{NAME}/_ping");
     assert!(curl(&node, &own, &ping).stdout.starts_with("HTTP/1.1 401"));
     wait_until("the reason is logged", || daemon.log().contains("a workload certificate cannot"));

@@ -15,6 +15,7 @@ use crate::state::command::{
     Action, Actor, ClusterAction, KeysAction, NodeAction, Refusal, ServiceAction,
 };
 use crate::time::Timestamp;
+use crate::workload::CertAction;
 
 /// The text that replaces a service's name in an error if the caller may not see that service.
 const HIDDEN: &str = "(hidden from you)";
@@ -100,6 +101,11 @@ impl State {
             self.policy.require_author(step, rights, now)?;
         }
         if rights.is_root() {
+            return Ok(());
+        }
+        if let Action::Cert(CertAction::Revoke(serial, _)) = action
+            && self.workload.certificate(*serial).is_some_and(|record| rights.oversees(record))
+        {
             return Ok(());
         }
         let needs = self.needs(action, now);

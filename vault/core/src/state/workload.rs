@@ -68,7 +68,10 @@ impl State {
             }
             CertAction::Revoke(serial, _) => {
                 let scope = self.workload.certificate(*serial).map(|one| one.request.scope());
-                Vec::from_iter(scope.map(|name| RequiredRight::new(Verb::Remove, Kind::Cert, name)))
+                let unlisted = || RequiredRight::of_all(Verb::Write, Kind::Cert);
+                vec![scope.map_or_else(unlisted, |name| {
+                    RequiredRight::new(Verb::Remove, Kind::Cert, name)
+                })]
             }
             CertAction::Renew(id) => {
                 vec![RequiredRight::new(Verb::Write, Kind::Service, self.holder_name(*id))]
@@ -97,7 +100,14 @@ impl State {
             CertAction::Record(record, Some((shared, key))) => {
                 self.record_shared(stamp, *record, shared, key)?;
             }
-            CertAction::Revoke(serial, reason) => self.revoke_certificate(stamp, serial, reason)?,
+            CertAction::Revoke(serial, reason) => {
+                if self.workload.certificate(serial).is_none() {
+                    let record = Record::unlisted(serial, stamp.at.secs());
+                    self.workload.records.require_room(&record)?;
+                    self.workload_mut().records.insert(record);
+                }
+                self.revoke_certificate(stamp, serial, reason)?;
+            }
             CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
             CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
             CertAction::PutProfile(profile, seen) => self.put_profile(stamp, *profile, seen)?,

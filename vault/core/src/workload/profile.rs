@@ -91,6 +91,16 @@ impl Profile {
         if bytes == 0 {
             return invalid("a profile must allow some names: pass --dns or --ip");
         }
+        let names_service =
+            |pattern: &String| format!(".{pattern}.").contains(&format!(".{SERVICE}."));
+        let is_per_service = spec.dns.iter().all(names_service)
+            && spec.ip.is_empty()
+            && ["", "service", "first-dns"].contains(&spec.common_name.as_str());
+        if spec.name == DEFAULT_PROFILE && !is_per_service {
+            return invalid(format!(
+                "every team may use the default profile, so each of its names must have {SERVICE} as a label. For other names or addresses, create another profile"
+            ));
+        }
         let example = Variables::example("service");
         for pattern in &spec.dns {
             if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {

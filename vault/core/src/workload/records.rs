@@ -11,15 +11,16 @@ use imbl::{OrdMap, OrdSet};
 use super::limits::{
     ACCOUNT_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX,
     OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH,
-    TENANT_RECORD_BYTES_MAX,
+    TENANT_RECORD_BYTES_MAX, TTL_MAX_SECS,
 };
-use super::request::{CertificateRequest, Holder};
+use super::request::{CertificateRequest, Holder, Variables};
 use crate::access::{AccessRefusal, RefusalKind};
 use crate::id::{ObjectId, TaskId};
 
 /// The estimated memory of a record with its index entries, and of each name apart from its text.
 const RECORD_BYTES: usize = 640;
 const NAME_BYTES: usize = 40;
+const ANY_ISSUER: ObjectId = ObjectId::LEAST;
 
 /// The record of an issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +43,33 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns a placeholder for a certificate whose record was evicted, or lost in a restore, so that
+    /// it can be revoked. It applies to every CA, for the longest possible lifetime.
+    pub(crate) fn unlisted(serial: Serial, now_secs: u64) -> Self {
+        Self {
+            serial,
+            issuer: ANY_ISSUER,
+            key: KeyDigest::from_bytes([0; 32]),
+            request: CertificateRequest {
+                profile: String::new(),
+                holder: Holder::User,
+                owner: "an unknown holder".to_owned(),
+                variables: Variables::default(),
+                names: Vec::new(),
+                usage: None,
+                ttl_secs: None,
+                replaces: None,
+            },
+            profile_version: 0,
+            issued_secs: now_secs,
+            expiry_secs: now_secs.saturating_add(TTL_MAX_SECS),
+            index: 0,
+            revoked: None,
+            is_replaced: false,
+            is_archived: false,
+        }
+    }
+
     /// Returns a window between half and two thirds of the lifetime. The random serial number
     /// determines its position, which spreads out the renewal of certificates issued together.
     pub fn renewal_window(&self) -> Range<u64> {
@@ -154,7 +182,9 @@ impl Records {
     /// Returns the entries for a signing CA's revocation list.
     pub fn revoked_by(&self, issuer: ObjectId) -> impl Iterator<Item = Revocation> {
         let records = self.revoked.iter().filter_map(|serial| self.get(*serial));
-        records.filter(move |one| one.issuer == issuer).filter_map(|one| one.revoked)
+        records
+            .filter(move |one| [issuer, ANY_ISSUER].contains(&one.issuer))
+            .filter_map(|one| one.revoked)
     }
 
     pub fn unexpired_count(&self) -> usize {

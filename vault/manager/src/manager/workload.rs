@@ -231,7 +231,7 @@ impl Manager {
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.allow(request)?;
         let mut record = Record {
-            serial: Serial::from_random(entropy::random()),
+            serial: Serial::for_workload(entropy::random()),
             issuer: authority.active,
             key: key.digest(),
             request: CertificateRequest { usage: Some(terms.usage), ..request.clone() },

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, Verb};
+use coffer_core::access::{Kind, RequiredRight, Verb};
 use coffer_core::name::ServiceName;
 use coffer_core::state::command::Action;
 use coffer_core::state::{CertificateStatus, TaskCertificateState};
@@ -48,10 +48,11 @@ impl Certs for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let (asked, now_secs) = (request.get_ref(), clock::now().secs());
         let name = given(&asked.name).map(Name::parse).transpose().map_err(invalid)?;
-        let is_wanted = |Record { request, .. }: &Record| {
+        let is_wanted = |record: &Record| {
+            let request = &record.request;
             let is =
                 |filter, value: &str| given(filter).is_none_or(|it| it.eq_ignore_ascii_case(value));
-            rights.may(Verb::See, Kind::Cert, request.scope())
+            rights.sees_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
                 && is(&asked.profile, &request.profile)
                 && is(&asked.service, request.variables.service.as_deref().unwrap_or_default())
@@ -87,7 +88,15 @@ impl Certs for Daemon {
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
         let asked = request.get_ref();
-        let serial = rights.find_certificate(&view.state, &asked.serial).or_status()?.serial;
+        let serial = if asked.is_unlisted {
+            rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cert)).or_status()?;
+            let serial = Serial::parse(&asked.serial.replace(':', "").to_ascii_lowercase());
+            serial.filter(|serial| serial.is_of_workload()).ok_or_else(|| {
+                invalid("expected the whole serial number of a workload certificate")
+            })?
+        } else {
+            rights.find_certificate(&view.state, &asked.serial).or_status()?.serial
+        };
         let reason = given(&asked.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await

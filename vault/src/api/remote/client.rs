@@ -83,25 +83,13 @@ impl Client {
             return Err(ClientRejection::Node);
         }
         // An imported workload CA may chain to `--tls-ca`, and any tenant can get its certificates.
-        if self.is_of_workload() {
+        if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_of_workload) {
             return Err(ClientRejection::Workload);
         }
         if !certificate.has_purpose {
             self.daemon.meters().clients.record_without_purpose(&certificate.holder);
         }
         Ok(())
-    }
-
-    fn is_of_workload(&self) -> bool {
-        let ClientCertificate { holder, key, .. } = &self.certificate;
-        let (Some(serial), Ok(manager)) =
-            (Serial::from_bytes(holder.serial()), self.daemon.manager())
-        else {
-            return false;
-        };
-        manager.consensus().with_state(|state| {
-            state.workload().certificate(serial).is_some_and(|record| record.key == *key)
-        })
     }
 
     fn next_end_secs(&self, now_secs: u64) -> u64 {

@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::workload::limits::{
     DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS, TASK_PROGRESS_SECS, UNLOADED_WARN_SECS,
 };
-use crate::workload::{Authority, Holder, Phase, Record};
+use crate::workload::{Authority, DEFAULT_PROFILE, Holder, Phase, Record};
 
 /// The shortest prefix that may stand for a serial number. It bounds the work of a lookup.
 const SERIAL_DIGITS_MIN: usize = 4;
@@ -71,6 +71,17 @@ pub struct CertificateTroubles {
 }
 
 impl Rights {
+    pub fn sees_certificate(&self, record: &Record) -> bool {
+        self.may(Verb::See, Kind::Cert, record.request.scope()) || self.oversees(record)
+    }
+
+    /// Returns whether the caller is an admin over a certificate's profile. Such an admin may see and
+    /// revoke it, whichever service the requester named.
+    pub(in crate::state) fn oversees(&self, record: &Record) -> bool {
+        let profile = &record.request.profile;
+        profile != DEFAULT_PROFILE && self.may(Verb::Write, Kind::Cert, profile)
+    }
+
     /// Finds a certificate by its serial number or a prefix, among those that the caller may see.
     pub fn find_certificate<'a>(
         &self,
@@ -85,7 +96,7 @@ impl Rights {
             )));
         }
         let all = state.workload.records.with_prefix(&digits);
-        let mut visible = all.filter(|one| self.may(Verb::See, Kind::Cert, one.request.scope()));
+        let mut visible = all.filter(|one| self.sees_certificate(one));
         match (visible.next(), visible.next()) {
             (Some(one), None) => Ok(one),
             (Some(_), Some(_)) => Err(RefusalKind::Invalid

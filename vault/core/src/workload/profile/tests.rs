@@ -78,7 +78,7 @@ fn excessive_requests_are_refused_with_the_limit() {
         (Some(3_599), None, "it allows 1h to 30d"),
         (None, Some(Usage::Both), "use=both; it allows use=server"),
     ] {
-        let refusal = profile.allow(&CertificateRequest { ttl_secs, usage, ..request("a.test") });
+        let refusal = profile.allow(&CertificateRequest { usage, ttl_secs, ..request("a.test") });
         assert!(refusal.as_ref().unwrap_err().text.contains(expected), "{refusal:?}");
     }
 }
@@ -108,6 +108,8 @@ fn malformed_profiles_are_rejected() {
     for wrong in [
         spec("", ""),
         spec("*", ""),
+        ProfileSpec { name: "default".into(), ..spec(".corp.test", "") },
+        ProfileSpec { name: "default".into(), ..spec(SERVICE, "node") },
         spec("a*.test", ""),
         spec("{{.Service.Labels.x}}", ""),
         spec("", "10.0.0.1/8"),

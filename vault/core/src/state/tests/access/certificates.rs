@@ -133,10 +133,10 @@ impl World {
         }
     }
 
-    fn deliver(&mut self) -> Option<Serial> {
+    fn deliver(&mut self) -> Serial {
         let record = self.sign(self.due(None, 0).unwrap());
         self.root([issue(record.clone())]);
-        Some(record.serial)
+        record.serial
     }
 
     fn report(&mut self, serial: Option<Serial>, is_loaded: bool) {
@@ -153,6 +153,8 @@ fn certificates_need_rights_on_profile_and_service() {
     let mut world = World::with_ca();
     let theirs = world.sign(by_hand("bank-tls", None, "bank.test"));
     world.root([issue(theirs.clone()), create(certified("shop-old", from("bank-tls")))]);
+    let hidden = world.sign(by_hand("shop-tls", Some("bank-web"), "shop.test"));
+    world.root([issue(hidden.clone())]);
     let sign = |profile, service, name| issue(world.sign(by_hand(profile, service, name)));
     let claiming = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
     for (action, allowed) in [
@@ -166,6 +168,8 @@ fn certificates_need_rights_on_profile_and_service() {
         (create(certified("shop-new", claiming)), ""),
         (update(reading("shop-old", &[])), "boss"),
         (Action::Cert(CertAction::Revoke(theirs.serial, Reason::Unspecified)), "boss"),
+        (Action::Cert(CertAction::Revoke(hidden.serial, Reason::Unspecified)), "lead boss"),
+        (Action::Cert(CertAction::Revoke(serial(0), Reason::Unspecified)), "boss"),
         (profile("shop-any", "bank.test", None), "boss"),
         (Action::Cert(CertAction::RemoveProfile("bank-tls".into())), ""),
         (Action::Cert(CertAction::Advance(world.ca_version())), "boss"),
@@ -228,7 +232,7 @@ fn only_a_confirmed_hostname_is_certified() {
 fn service_has_one_shared_key_until_removed() {
     let mut world = World::with_ca().running(from("default"));
     let loser = Record { serial: serial(0), ..world.sign(world.due(None, 0).unwrap()) };
-    let held = world.deliver();
+    let held = Some(world.deliver());
     assert_eq!(world.apply(None, issue(loser)), Err(Refusal::NumberTaken));
     assert!(world.due(held, WEEK / 2 - 1).is_none() && world.due(held, WEEK * 2 / 3).is_some());
     world.root([Action::Cert(CertAction::Renew(id_of("shop-api").into()))]);
@@ -246,7 +250,7 @@ fn root_rotation_waits_until_programs_have_reloaded() {
             world.state.rotation_blockers(now_secs).into_iter().map(|one| one.text).collect();
         assert!(all.ends_with(text) && all.is_empty() == str::is_empty(text), "{all}");
     };
-    let old = world.deliver();
+    let old = Some(world.deliver());
     world.report(old, true);
     world.new_root("second");
     waits_for(&world, 60, "has not received the new files");
@@ -257,7 +261,7 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     waits_for(&world, 60, "");
     world.root([issue(world.sign(by_hand("shop-tls", None, "shop.test")))]);
     world.advance();
-    let new = world.deliver();
+    let new = Some(world.deliver());
     world.report(new, true);
     waits_for(&world, 60, "user root has 1 certificate from the old root (shop-tls)");
     waits_for(&world, WEEK + 1, "");
@@ -307,7 +311,7 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
         World::with_ca().running(CertificateGrant { per: Per::Task, ..from("default") });
     let mut request = world.due(None, 0).unwrap();
     request.names = vec![Name::parse(&vec!["a".repeat(60); 4].join(".")).unwrap(); 100];
-    let (healthy, record) = (world.deliver().unwrap(), world.sign(request));
+    let (healthy, record) = (world.deliver(), world.sign(request));
     let mut records = world.state.workload().records.clone();
     for index in 1_000..2_000 {
         let (mut record, id) = (record.clone(), id_of(&format!("task-{index}")).into());
