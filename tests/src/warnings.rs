@@ -59,7 +59,7 @@ pub const WARNINGS: &[Warning] = &[
         WORKLOAD_CA,
     ),
     other(
-        "these services or volumes may still be using an expiring certificate",
+        "these services or volumes may still be using an expiring or revoked certificate",
         &["CofferRenewalsFail"],
         WORKLOAD_CA,
     ),

@@ -16,7 +16,7 @@ pub(crate) use authority::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs}
 pub(crate) use profile::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
 
 pub(super) const GUIDE: &str = "Give a service a certificate that renews itself, in /run/secrets/web:\n  \
-    coffer service create --name web --cert web nginx:1.27\n\n\
+    coffer service create --name web --cert web,signal=HUP nginx:1.27\n\n\
     Issue one by hand:\n  \
     coffer cert profile create shop --dns .shop.example\n  \
     coffer cert issue --profile shop -o tls www.shop.example\n\n\

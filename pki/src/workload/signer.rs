@@ -232,7 +232,7 @@ impl<'r> Signer<'r> {
     }
 
     /// Returns the reason that the chain does not allow this certificate, if there is one.
-    fn refusal(&self, plan: &LeafPlan<'_>, key: &SubjectKey) -> Option<SignError> {
+    pub fn refusal(&self, plan: &LeafPlan<'_>, key: &SubjectKey) -> Option<SignError> {
         if !self.chain.allows(plan.usage) {
             let allowed =
                 if self.chain.allows(Usage::Server) { Usage::Server } else { Usage::Client };

@@ -1,6 +1,6 @@
 //! `coffer cert ps` and `coffer cert renew`: the certificates that tasks hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coffer_core::service::CertificateGrant;
@@ -58,18 +58,32 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         client.renew_certs(service).await?;
         return Ok(out::progress(service)?);
     }
-    let grants = client.inspect_service(service).await?.spec.task.certificates.clone();
+    let spec = client.inspect_service(service).await?.spec;
+    let grants = spec.task.certificates.clone();
     let before = client.task_certs(service).await?.certs;
     client.renew_certs(service).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
+    let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
+    if let Some(gone) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id)) {
+        return Err(Failure::new(format_args!(
+            "task {} stopped during the renewal. A program exits on a signal that it does not handle; see 'coffer service ps {service}'",
+            gone.task
+        )));
+    }
     let total = certs.len().saturating_add(omitted.try_into().unwrap_or(usize::MAX));
     let (done, failed): (Vec<_>, _) =
         certs.into_iter().partition(|cert| has_switched(cert, &grants));
     // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.
     let renewed = if failed.is_empty() { total } else { done.len() };
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
-    if done.iter().any(|cert| !cert.is_loaded) {
-        out::progress("Programs that are not notified must reread the files themselves.")?;
+    if spec.is_volume() {
+        out::progress(format_args!(
+            "This covers only nodes that are up; see 'coffer volume ps {service}'."
+        ))?;
+    } else if done.iter().any(|cert| !cert.is_loaded) {
+        out::progress(format_args!(
+            "{service} has no signal= or exec=. Restart it to load the certificate."
+        ))?;
     }
     exit::all(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
         failure.with_note(format_args!("The nodes keep trying; see 'coffer cert ps {service}'."))

@@ -178,3 +178,15 @@ fn a_chain_under_the_node_root_is_refused() {
     sh.ok("coffer swarm ca --rotate -d --ca-cert root.pem --ca-key root.key");
     sh.fails("cat issuing.pem root.pem | coffer cert ca import --key issuing.key -", "nodes' root");
 }
+
+#[test]
+fn import_that_would_break_a_service_is_refused() {
+    let Some(node) = Node::for_test() else { return };
+    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let import = "cat issuing.pem root.pem | coffer cert ca import -d --key issuing.key -";
+    sh.ok(ORGANIZATION);
+    sh.ok("coffer service create --name web --cert web -- sleep 1000");
+    sh.fails(import, "could not renew the certificate of service web");
+    sh.ok("coffer service rm web");
+    sh.ok(import);
+}

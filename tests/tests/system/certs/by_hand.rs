@@ -147,3 +147,12 @@ fn renew_waits_for_tasks_and_shows_their_failures() {
     }
     sh.prints("coffer service ps bad", "certificate tls: ");
 }
+
+#[test]
+fn renewal_that_stops_the_task_is_an_error() {
+    let Some(node) = Node::for_test() else { return };
+    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    sh.ok("coffer service create --name web --cert web --cert-exec 'touch /tmp/stop; sleep 25' \
+        --restart-condition none -- sh -c 'until [ -e /tmp/stop ]; do sleep 0.1; done'");
+    sh.fails("coffer cert renew web", "web.1");
+}

@@ -18,7 +18,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
         let named = first_of(&troubles.unloaded, SERVICES_SHOWN);
         all.push(warning(
             false,
-            format!("these services or volumes may still be using an expiring certificate: {named}"),
+            format!("these services or volumes may still be using an expiring or revoked certificate: {named}"),
             "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
         ));
     }

@@ -208,7 +208,7 @@ impl Profile {
         if !(1..=NAMES_MAX).contains(&names.len()) {
             let (count, allowed) = (names.len(), self.allowed(variables));
             return invalid(format!(
-                "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}. Profile {} allows {allowed}",
+                "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its names, or pass --service. Profile {} allows {allowed}",
                 self.name()
             ));
         }

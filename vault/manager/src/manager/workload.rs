@@ -14,8 +14,8 @@ use coffer_core::keys::seal::{Plaintext, Sealed, seal, wipe_stack};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Record, Variables,
-    Workload,
+    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Record, Terms,
+    Variables, Workload,
 };
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
@@ -249,13 +249,8 @@ impl Manager {
         let has_not_after =
             matches!(request.holder, Holder::Acme { .. }) && request.ttl_secs.is_some();
         let plan = LeafPlan {
-            serial: record.serial,
-            now_secs: record.issued_secs,
             ttl_secs: terms.ttl_secs + u64::from(has_not_after),
-            names: &request.names,
-            uri: terms.uri.as_deref(),
-            common_name: terms.common_name.as_deref(),
-            usage: terms.usage,
+            ..leaf_plan(&record, &terms)
         };
         let leaf = self.with_signer(state, authority.signer(), |signer| signer.leaf(&plan, key))?;
         record.expiry_secs = leaf.not_after_secs;
@@ -298,6 +293,18 @@ impl Manager {
     fn open_shared_key(&self, state: &State, id: ObjectId) -> Result<Guarded, CertError> {
         let context = Workload::seal_context(self.membership.cluster, id);
         Ok(self.open_guarded(&context, sealed_key(state, id)?)?)
+    }
+}
+
+fn leaf_plan<'a>(record: &'a Record, terms: &'a Terms) -> LeafPlan<'a> {
+    LeafPlan {
+        serial: record.serial,
+        now_secs: record.issued_secs,
+        ttl_secs: terms.ttl_secs,
+        names: &record.request.names,
+        uri: terms.uri.as_deref(),
+        common_name: terms.common_name.as_deref(),
+        usage: terms.usage,
     }
 }
 

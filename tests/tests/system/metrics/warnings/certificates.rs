@@ -39,7 +39,7 @@ fn failed_renewal_and_exposed_ca_are_reported() {
 #[test]
 fn workload_ca_renews_itself_and_warns_of_expiry() {
     const OVERDUE: &str = "expire soon and have not been renewed";
-    const UNLOADED: &str = "may still be using an expiring certificate";
+    const UNLOADED: &str = "may still be using an expiring or revoked certificate";
     const STALLED: &str = "a new root for workloads has been waiting";
     const EXPIRING: &str = "the signing CA for workloads";
     let Some([node]) = with_clocks::<1>() else { return };

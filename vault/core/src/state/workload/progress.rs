@@ -60,7 +60,7 @@ pub struct Blocker {
 pub struct CertificateTroubles {
     /// The services with a failed or overdue renewal, or a failed notification.
     pub failing: Vec<String>,
-    /// The services whose programs were not told of a renewal, and whose old certificate expires.
+    /// The services whose programs were not notified, and whose old certificate expires or is revoked.
     pub unloaded: Vec<String>,
     /// The scope and first name of each overdue certificate that is held outside the cluster.
     pub overdue: Vec<(String, String)>,
@@ -109,9 +109,10 @@ impl Rights {
 
 impl State {
     pub fn certificate_status(&self, record: &Record, now_secs: u64) -> CertificateStatus {
-        let has_holder = match record.request.holder {
+        let has_holder = || match record.request.holder {
             Holder::Service { service, grant } => {
                 self.workload.shared.contains_key(&(service, grant))
+                    && self.uses_shared(service, grant)
             }
             Holder::Task { task, node, .. } => self.task_on(node, task).is_ok(),
             Holder::User | Holder::Acme { .. } => true,
@@ -122,7 +123,7 @@ impl State {
             CertificateStatus::Expired
         } else if self.workload.authority.as_ref().is_none_or(|ca| ca.ca(record.issuer).is_none()) {
             CertificateStatus::Untrusted
-        } else if record.is_replaced || !has_holder {
+        } else if record.is_replaced || !has_holder() {
             CertificateStatus::Replaced
         } else if record.is_overdue(now_secs) {
             CertificateStatus::Overdue
@@ -144,14 +145,18 @@ impl State {
         };
         let mut old = self.workload.records.after(None).filter(is_old).peekable();
         let has_old = old.peek().is_some();
-        let mut counts = BTreeMap::<_, usize>::new();
-        for request in old.map(|one| &one.request).filter(|one| one.holder.service().is_none()) {
-            let count = counts.entry((request.scope(), request.holder_name())).or_default();
+        let mut counts = BTreeMap::new();
+        for record in old.filter(|one| one.request.holder.service().is_none()) {
+            let holder = (record.request.scope(), record.request.holder_name());
+            let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
             *count = count.saturating_add(1);
         }
-        let outside = counts.into_iter().map(|((scope, holder), count)| {
+        let outside = counts.into_iter().map(|((scope, holder), (first, count))| {
             let what = if count == 1 { "certificate" } else { "certificates" };
-            let text = format!("{holder} has {count} {what} from the old root ({scope})");
+            let text = format!(
+                "{holder} has {count} {what} from the old root ({scope}), starting with {:.12}",
+                first.to_string()
+            );
             Blocker { needs_operator: true, scope: scope.to_owned(), text }
         });
         let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
@@ -217,7 +222,7 @@ impl State {
             let holding = one.holding.filter(|holding| holding.loaded != holding.report.serial);
             holding.and_then(|holding| self.workload.certificate(holding.loaded?)).is_some_and(
                 |old| {
-                    old.is_overdue(now_secs)
+                    (old.is_overdue(now_secs) || old.revoked.is_some())
                         && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
                 },
             )

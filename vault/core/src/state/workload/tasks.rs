@@ -326,6 +326,16 @@ impl State {
         grants.filter(|grant| grant.per == Per::Service).map(CertificateGrant::digest).collect()
     }
 
+    /// Returns whether a service's spec, or a task that still runs an older one, has a shared grant.
+    pub(super) fn uses_shared(&self, id: ServiceId, digest: ObjectId) -> bool {
+        let is_it =
+            |grant: &CertificateGrant| grant.per == Per::Service && grant.digest() == digest;
+        self.services.get(id.object()).is_some_and(|service| {
+            service.spec.task.certificates.iter().any(is_it)
+                || self.task_certificates(service).any(|one| is_it(one.grant))
+        })
+    }
+
     /// Deletes the shared keys that a changed or removed service no longer needs.
     pub(in crate::state) fn drop_unused_certificates(&mut self, id: ServiceId) {
         let (needed, exists) =

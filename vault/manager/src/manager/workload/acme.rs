@@ -165,7 +165,7 @@ impl Manager {
             ClientStep::Finalize { .. } => {}
             // A thief who uses up the account's allowance must not be able to block this.
             ClientStep::Deactivate => {
-                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(change.account))?
+                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(change.account))?;
             }
             _ => self.count_acme_change(state, key.id, change.account)?,
         }

@@ -9,10 +9,13 @@ use coffer_core::workload::{Authority, Ca, CertAction, Phase, Replacement};
 use coffer_os::simulation::blocking_or_never;
 use coffer_os::{clock, entropy};
 use coffer_pki::key::KeyDocument;
-use coffer_pki::workload::{CaPlan, Crl, Serial, Summary, create_root, import, request_ca};
+use coffer_pki::workload::{
+    CaPlan, Crl, Imported, KeyType, NewKey, Serial, Summary, create_root, import, request_ca,
+};
 
 use super::{
-    CertError, Manager, Refusal, RequestContext, authority_of, invalid, retrying, sign_with,
+    CertError, Manager, Refusal, RequestContext, authority_of, invalid, leaf_plan, retrying,
+    sign_with,
 };
 
 /// How long signed revocation lists are reused while nothing changes.
@@ -137,7 +140,9 @@ impl Manager {
         key: Option<&KeyDocument>,
     ) -> Result<Replacement, CertError> {
         let check = |key: &[u8]| {
-            import(chain, key, clock::now().secs(), &entropy::source()).map_err(invalid)
+            let imported =
+                import(chain, key, clock::now().secs(), &entropy::source()).map_err(invalid)?;
+            require_renewable(state, &imported, key).map(|()| imported)
         };
         let (imported, id, keys) = match (key, state.workload().requested_key) {
             (Some(key), _) => {
@@ -233,6 +238,28 @@ impl Manager {
         })
         .await
     }
+}
+
+/// Rejects a CA whose constraints exclude a certificate that a service uses. The rotation would
+/// otherwise reach a phase that cannot be canceled, and then fail to renew that certificate.
+fn require_renewable(state: &State, ca: &Imported, key: &[u8]) -> Result<(), CertError> {
+    let (now_secs, path) = (clock::now().secs(), [ca.chain.as_str(), &ca.root].concat());
+    let any_key = NewKey::generate(KeyType::P256, &entropy::source())?.public;
+    let mut in_use = state.workload().records.after(None).filter(|record| {
+        record.request.holder.service().is_some()
+            && state.certificate_status(record, now_secs).is_in_use()
+    });
+    let refused = sign_with(&path, key, |signer| {
+        Ok(in_use.find_map(|record| {
+            let request = &record.request;
+            let terms = state.workload().profile(&request.profile).ok()?.allow(request).ok()?;
+            Some((request.holder_name(), signer.refusal(&leaf_plan(record, &terms), &any_key)?))
+        }))
+    })?;
+    let Some((holder, why)) = refused else { return Ok(()) };
+    Err(invalid(format!(
+        "this CA could not renew the certificate of {holder}: {why}. Change that service's --cert first"
+    )).into())
 }
 
 fn can_sign(state: &State, ca: &Ca) -> bool {

@@ -248,7 +248,7 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     let waits_for = |world: &World, now_secs, text| {
         let all: String =
             world.state.rotation_blockers(now_secs).into_iter().map(|one| one.text).collect();
-        assert!(all.ends_with(text) && all.is_empty() == str::is_empty(text), "{all}");
+        assert!(all.contains(text) && all.is_empty() == str::is_empty(text), "{all}");
     };
     let old = Some(world.deliver());
     world.report(old, true);
@@ -333,4 +333,31 @@ fn silent_task_is_eventually_left_to_the_operator() {
     let needs_operator =
         |now_secs| world.state.rotation_blockers(now_secs).first().unwrap().needs_operator;
     assert_eq!([60, 600].map(needs_operator), [false, true]);
+}
+
+#[test]
+fn revoked_certificate_is_reported_until_the_program_reloads() {
+    let mut world = World::with_ca().running(from("default"));
+    let old = world.deliver();
+    world.report(Some(old), true);
+    world.root([Action::Cert(CertAction::Revoke(old, Reason::KeyCompromise))]);
+    let new = world.deliver();
+    for is_loaded in [false, true] {
+        world.report(Some(new), is_loaded);
+        assert_eq!(world.state.certificate_troubles(0).unloaded.is_empty(), is_loaded);
+    }
+}
+
+#[test]
+fn former_specs_certificate_is_replaced_once_its_tasks_stop() {
+    let mut world = World::with_ca().running(from("default"));
+    let serial = world.deliver();
+    let status = |World { state, .. }: &World| {
+        state.certificate_status(state.workload().certificate(serial).unwrap(), 0)
+    };
+    world.root([update(certified("shop-api", from("shop-tls")))]);
+    assert_eq!(status(&world), CertificateStatus::Valid);
+    let stop = TaskChange::Desire(id_of("task").into(), TaskState::Shutdown);
+    world.root([Action::Service(ServiceAction::ChangeTasks(vec![stop]))]);
+    assert_eq!(status(&world), CertificateStatus::Replaced);
 }
