@@ -90,7 +90,7 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
     let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
-            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'.",
+            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.",
         );
         if old_audit {
             out::error_line(

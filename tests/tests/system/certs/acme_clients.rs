@@ -112,8 +112,9 @@ fn clients_issue_renew_and_revoke_across_a_leader_change() {
     // Debian's certbot is too old to request renewal information.
     let python = packages::python("certbot", &["certbot==5.8.0"]);
     let debian = packages::debian("acme-clients", &["lego", "dehydrated", "caddy"]);
-    let Some((python, debian)) = python.zip(debian) else {
-        return skipped("needs certbot, lego, dehydrated and Caddy");
+    let has_curl = Command::new("curl").arg("-V").output().is_ok();
+    let Some((python, debian)) = python.zip(debian).filter(|_| has_curl) else {
+        return skipped("needs curl, certbot, lego, dehydrated and Caddy");
     };
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
