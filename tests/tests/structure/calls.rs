@@ -26,9 +26,10 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 10] = [
+const PROTO_FILES: [&str; 11] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
+    "proto/proto/coffer/v1/kv.proto",
     "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/peers.proto",

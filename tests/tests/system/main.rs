@@ -21,8 +21,10 @@ mod lock;
 mod metrics;
 mod operations;
 mod planted;
+mod secrets;
 mod soak;
 mod store;
+mod vault_api;
 
 /// Returns whether daemons started by this user deliver secrets through FUSE rather than as files
 /// in memory.

@@ -1,0 +1,7 @@
+//! Vault's HTTP API.
+
+mod clients;
+mod one_store;
+mod protocol;
+mod tokens;
+mod transport;
