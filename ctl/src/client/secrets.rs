@@ -100,6 +100,7 @@ impl Client {
             }),
             value: value.danger_into_bytes(),
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),
+            is_object: false,
         };
         let request = Wiped(v1::CreateValuesRequest {
             values: values.into_iter().map(new_value).collect(),
@@ -127,6 +128,7 @@ impl Client {
             reference,
             value: value.danger_into_bytes(),
             expected,
+            is_object: false,
         };
         let request = Wiped(v1::RotateValuesRequest {
             versions: values.into_iter().map(new_version).collect(),

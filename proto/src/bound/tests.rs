@@ -49,7 +49,7 @@ fn large_messages_with_few_elements_are_accepted() {
     // A config with the maximum number of versions, each of the maximum size.
     let text = vec![7; 1_024_000];
     let sealed = stored::Sealed { epoch: 1, nonce: vec![1; 24], text: text.into() };
-    let version = stored::Version { number: 1, created_at: 1, sealed: Some(sealed) };
+    let version = stored::Version { number: 1, created_at: 1, sealed: Some(sealed), fields: None };
     let value = stored::Value { versions: vec![version; 100], ..stored::Value::default() };
     let record = stored::snapshot_record::Record::Value(value);
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();

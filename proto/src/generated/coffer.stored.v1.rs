@@ -355,6 +355,9 @@ pub struct NewValue {
     /// Absent if users supply the values.
     #[prost(message, optional, tag = "7")]
     pub driver: ::core::option::Option<Driver>,
+    /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
+    #[prost(bytes = "vec", optional, tag = "220")]
+    pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// A plugin that supplies a secret's values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -400,6 +403,9 @@ pub struct NewVersion {
     /// The number of tasks per service that read the version while it is pending.
     #[prost(uint32, tag = "7")]
     pub canary: u32,
+    /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
+    #[prost(bytes = "vec", optional, tag = "220")]
+    pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Activate {
@@ -2249,6 +2255,9 @@ pub struct Version {
     pub created_at: u64,
     #[prost(message, optional, tag = "3")]
     pub sealed: ::core::option::Option<Sealed>,
+    /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
+    #[prost(bytes = "vec", optional, tag = "220")]
+    pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {

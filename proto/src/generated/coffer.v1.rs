@@ -2856,6 +2856,9 @@ pub struct Version {
     /// The value's size in bytes, or 0 if the caller may neither read nor write it.
     #[prost(uint64, tag = "4")]
     pub size: u64,
+    /// Whether the value is a JSON object with fields, rather than raw bytes.
+    #[prost(bool, tag = "220")]
+    pub is_object: bool,
 }
 /// A secret or a config.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2953,6 +2956,9 @@ pub struct NewValue {
     /// How many versions are kept; 0 for the default.
     #[prost(uint32, tag = "3")]
     pub version_limit: u32,
+    /// Whether the value is a JSON object with fields, rather than raw bytes.
+    #[prost(bool, tag = "220")]
+    pub is_object: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateValuesRequest {
@@ -3044,6 +3050,9 @@ pub struct PlainValue {
     pub version_index: u64,
     #[prost(bytes = "vec", tag = "4")]
     pub value: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the value is a JSON object with fields, rather than raw bytes.
+    #[prost(bool, tag = "220")]
+    pub is_object: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveValueRequest {
@@ -3065,6 +3074,9 @@ pub struct NewVersion {
     /// The version index that the caller last saw, or 0 to skip the check.
     #[prost(uint64, tag = "3")]
     pub expected: u64,
+    /// Whether the value is a JSON object with fields, rather than raw bytes.
+    #[prost(bool, tag = "220")]
+    pub is_object: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RotateValuesRequest {

@@ -35,6 +35,7 @@ fn draft(name: &str) -> NewSecret {
         is_template: false,
         driver: None,
         value: Plaintext::new(b"0".to_vec()),
+        is_object: false,
     }
 }
 
@@ -142,6 +143,7 @@ impl Client {
             reference: name(key),
             value: Plaintext::new(value.to_string().into_bytes()),
             expected: None,
+            is_object: false,
         };
         let context = RequestContext { request, ..RequestContext::default() };
         let writing =

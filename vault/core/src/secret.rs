@@ -4,6 +4,7 @@
 pub mod canary;
 pub mod class;
 pub mod driver;
+pub mod fields;
 pub mod rollout;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use crate::labels::Labels;
 use crate::limits::{VERSIONS_KEPT_DEFAULT, VERSIONS_KEPT_MAX};
 use crate::name::{Folded, Named, SecretName};
 pub use crate::secret::class::Class;
+use crate::secret::fields::Form;
 use crate::time::Timestamp;
 
 mod moves;
@@ -66,6 +68,7 @@ pub struct Version {
     pub number: u32,
     pub created_at: Timestamp,
     pub sealed: Sealed,
+    pub form: Form,
 }
 
 /// The user-configurable number of versions to keep.
@@ -127,8 +130,8 @@ pub struct Versioned {
 
 impl Versioned {
     /// Creates an object whose first version is current.
-    pub fn first(id: ObjectId, meta: Meta, name: SecretName, sealed: Sealed) -> Self {
-        let first = Version { number: 1, created_at: meta.created_at, sealed };
+    pub fn first(id: ObjectId, meta: Meta, name: SecretName, sealed: Sealed, form: Form) -> Self {
+        let first = Version { number: 1, created_at: meta.created_at, sealed, form };
         Self {
             id,
             meta,
@@ -244,7 +247,8 @@ impl Versioned {
 
     /// Estimates the object's memory usage, including its values.
     pub fn memory_bytes(&self) -> u64 {
-        let versions = self.versions.iter().map(|version| version_bytes(&version.sealed));
+        let versions =
+            self.versions.iter().map(|version| version_bytes(&version.sealed, &version.form));
         versions.fold(object_bytes(&self.labels), u64::saturating_add)
     }
 }
@@ -255,8 +259,9 @@ pub(crate) fn object_bytes(labels: &Labels) -> u64 {
 }
 
 /// Estimates the memory usage of one version.
-pub(crate) fn version_bytes(sealed: &Sealed) -> u64 {
-    u64::try_from(sealed.text.len()).unwrap_or(u64::MAX).saturating_add(100)
+pub(crate) fn version_bytes(sealed: &Sealed, form: &Form) -> u64 {
+    let text = u64::try_from(sealed.text.len()).unwrap_or(u64::MAX);
+    text.saturating_add(form.memory_bytes()).saturating_add(100)
 }
 
 impl Named for Versioned {

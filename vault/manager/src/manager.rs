@@ -39,6 +39,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use coffer_core::secret::fields::FieldsError;
 use coffer_core::state::command::KeysAction;
 
 pub use changed::Changed;
@@ -164,6 +165,8 @@ pub enum CallError {
     Keys(#[from] KeyChangeError),
     #[error(transparent)]
     Labels(#[from] LabelsError),
+    #[error(transparent)]
+    Fields(#[from] FieldsError),
     #[error(transparent)]
     Template(#[from] TemplateError),
     #[error(transparent)]

@@ -47,6 +47,7 @@ pub fn of_manager_call(error: &CallError) -> Status {
         CallError::Level(error) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::VolumeInUse(error) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Fields(error) => Status::new(Code::InvalidArgument, error.to_string()),
         CallError::Template(error) => Status::new(Code::InvalidArgument, error.to_string()),
         CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
         CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),

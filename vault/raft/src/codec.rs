@@ -8,6 +8,7 @@ mod backup;
 mod command;
 mod common;
 pub(crate) mod delivery;
+mod new_value;
 mod node;
 mod object;
 mod outcome;

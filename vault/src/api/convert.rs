@@ -274,6 +274,7 @@ pub(super) fn value_with_versions(
         } else {
             0
         },
+        is_object: version.form.is_object(),
     };
     v1::Value {
         versions: object.versions.iter().map(version).collect(),

@@ -6,6 +6,7 @@ use coffer_core::labels::LabelsError;
 use coffer_core::limits::BATCH_MAX;
 use coffer_core::name::{NameError, TargetError};
 use coffer_core::secret::driver::DriverNameError;
+use coffer_core::secret::fields::FieldsError;
 use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_core::service::SpecError;
 use coffer_core::state::filter::FilterError;
@@ -21,6 +22,8 @@ pub(super) enum RequestError {
     Request,
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),
+    #[error(transparent)]
+    Fields(#[from] FieldsError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]

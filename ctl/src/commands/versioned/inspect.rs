@@ -144,6 +144,7 @@ mod tests {
             created_at: 0,
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
             size: 1,
+            is_object: false,
         };
         let holder = |service: &str| Holder {
             version: 2,

@@ -81,6 +81,7 @@ mod tests {
             created_at: i64::from(number) * 1_000_000_000,
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
             size: 511_999,
+            is_object: false,
         };
         let holder = |version, service: &str, tasks| Holder {
             version,

@@ -71,6 +71,7 @@ impl StoredValue {
                 .map(|tag| tag.0.clone())
                 .collect(),
             size: u64::try_from(value.len()).expect("the length fits in u64"),
+            is_object: false,
         };
         let data = if class == Class::Config { self.values[&current].clone() } else { Vec::new() };
         let holder = |(version, service, tasks): &(u32, String, u64)| v1::Holder {
@@ -206,7 +207,7 @@ impl FakeService {
             let number = version.parse().unwrap_or_else(|_| stored.tags[version]);
             let (name, version_index) = (stored.spec.name.clone(), stored.version_index);
             let value = stored.values[&number].clone();
-            values.push(v1::PlainValue { name, number, version_index, value });
+            values.push(v1::PlainValue { name, number, version_index, value, is_object: false });
         }
         answer(v1::ReadValuesResponse { values, index: 12 })
     }

@@ -137,6 +137,7 @@ pub(crate) async fn cluster(scratch: &Scratch) -> Image {
         is_template: false,
         driver: None,
         value: Plaintext::new(value(at)),
+        is_object: false,
     };
     let drafts = (0..SIZES.len()).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();

@@ -50,6 +50,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
         is_template: false,
         driver: None,
         value: Plaintext::new(b"the same value".to_vec()),
+        is_object: false,
     };
     let drafts = (0..VALUES).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();
@@ -57,6 +58,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
         reference: format!("n{at}"),
         value: Plaintext::new(b"the same value".to_vec()),
         expected: None,
+        is_object: false,
     };
     let next = (0..VALUES).map(next).collect();
     manager

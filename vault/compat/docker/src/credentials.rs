@@ -72,7 +72,12 @@ pub(crate) async fn store(
 ) -> Result<Grant, HttpError> {
     let (name, known) = find_secret(backend, service).await?;
     let secret_id = if let Some(known) = known {
-        let version = v1::NewVersion { reference: known.id.clone(), value: words, expected: 0 };
+        let version = v1::NewVersion {
+            reference: known.id.clone(),
+            value: words,
+            expected: 0,
+            is_object: false,
+        };
         let rotate = v1::RotateValuesRequest {
             versions: vec![version],
             only_changed: true,
@@ -86,7 +91,8 @@ pub(crate) async fn store(
             labels: [(REGISTRY_AUTH_OF.to_owned(), service.to_owned())].into(),
             ..v1::ValueSpec::default()
         };
-        let value = v1::NewValue { spec: Some(spec), value: words, version_limit: 0 };
+        let value =
+            v1::NewValue { spec: Some(spec), value: words, version_limit: 0, is_object: false };
         let create = v1::CreateValuesRequest { values: vec![value], request_id: Vec::new() };
         let made = rpc(calls::secrets(&backend.calls).create(create)).await?;
         made.ids.into_iter().next().unwrap_or_default()

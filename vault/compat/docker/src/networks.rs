@@ -180,7 +180,12 @@ async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> 
         let value = format!(
             "Placeholder for network {name}. To remove it, run: docker network rm {name}\n"
         );
-        let values = vec![v1::NewValue { spec: Some(spec), value: value.into(), version_limit: 0 }];
+        let values = vec![v1::NewValue {
+            spec: Some(spec),
+            value: value.into(),
+            version_limit: 0,
+            is_object: false,
+        }];
         let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
         rpc(calls::configs(&backend.calls).create(request)).await?;
     }

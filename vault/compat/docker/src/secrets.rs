@@ -144,7 +144,7 @@ pub(crate) async fn create(
     version: u32,
 ) -> HttpResult {
     let (spec, value) = spec(class, JsonObject::of(body)?, version)?;
-    let values = vec![v1::NewValue { spec: Some(spec), value, version_limit: 0 }];
+    let values = vec![v1::NewValue { spec: Some(spec), value, version_limit: 0, is_object: false }];
     let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
     let made = ask!(backend, class, create, request)?;
     created(&json!({ "ID": made.ids.first() }))

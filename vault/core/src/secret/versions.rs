@@ -82,11 +82,12 @@ impl FromIterator<Version> for Versions {
 mod tests {
     use super::*;
     use crate::keys::seal::{Epoch, NONCE_BYTES, Sealed};
+    use crate::secret::fields::Form;
     use crate::time::Timestamp;
 
     fn version(number: u32) -> Version {
         let sealed = Sealed { epoch: Epoch(1), nonce: [0; NONCE_BYTES], text: [0][..].into() };
-        Version { number, created_at: Timestamp::default(), sealed }
+        Version { number, created_at: Timestamp::default(), sealed, form: Form::default() }
     }
 
     fn numbers(versions: &Versions) -> Vec<u32> {

@@ -22,6 +22,7 @@ use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, Node, Role};
 use crate::secret::driver::Driver;
+use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::ServiceSpec;
 use crate::service::task::{HeldVersion, TaskState, TaskStatus};
@@ -114,6 +115,7 @@ pub struct NewObject {
     /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
     pub sealed: Sealed,
+    pub form: Form,
 }
 
 /// A command to start sealing new values with the data key of a newer epoch.
@@ -141,6 +143,7 @@ pub struct NewVersion {
     /// another version already has this number.
     pub number: u32,
     pub sealed: Sealed,
+    pub form: Form,
     /// Whether the version becomes current immediately. Otherwise it is labeled `pending`.
     pub activate: bool,
     /// The number of canary tasks per service, which receive the new version while it is still

@@ -270,13 +270,13 @@ fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
 
 impl NewObject {
     fn memory_bytes(&self) -> u64 {
-        object_bytes(&self.labels).saturating_add(version_bytes(&self.sealed))
+        object_bytes(&self.labels).saturating_add(version_bytes(&self.sealed, &self.form))
     }
 }
 
 impl NewVersion {
     fn memory_bytes(&self) -> u64 {
-        version_bytes(&self.sealed)
+        version_bytes(&self.sealed, &self.form)
     }
 }
 

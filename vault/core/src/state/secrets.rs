@@ -153,10 +153,10 @@ impl State {
             }
         }
         let ids = objects.iter().map(|object| object.id).collect();
-        for NewObject { id, name, labels, limit, is_template, driver, sealed } in objects {
+        for NewObject { id, name, labels, limit, is_template, driver, sealed, form } in objects {
             self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
             stamp.event(class.into(), EventAction::Create, id, name.shared());
-            let object = Versioned::first(id, stamp.meta(), name, sealed);
+            let object = Versioned::first(id, stamp.meta(), name, sealed, form);
             self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
@@ -224,9 +224,9 @@ impl State {
         before: &Versioned,
         version: NewVersion,
     ) -> Result<Versioned, Refusal> {
-        let NewVersion { number, sealed, activate, canary, label, .. } = version;
+        let NewVersion { number, sealed, form, activate, canary, label, .. } = version;
         let mut object = before.clone();
-        object.versions.push(Version { number, created_at: stamp.at, sealed });
+        object.versions.push(Version { number, created_at: stamp.at, sealed, form });
         object.next = number.saturating_add(1);
         if activate {
             object.activate(number);

@@ -9,6 +9,7 @@ use crate::id::TaskId;
 use crate::keys::seal::Sealed;
 use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
+use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
 use crate::service::task::HeldVersion;
@@ -95,8 +96,16 @@ fn action(state: &State, step: &SimCommand) -> Action {
         SimCommand::Create(n, called) => {
             let (labels, limit) = (Labels::default(), VersionLimit::parse(2).unwrap());
             let (id, name, sealed) = (id(*n), name(*called), sealed(*n, 1));
-            let secret =
-                NewObject { id, name, labels, limit, is_template: false, driver: None, sealed };
+            let secret = NewObject {
+                id,
+                name,
+                labels,
+                limit,
+                is_template: false,
+                driver: None,
+                sealed,
+                form: Form::default(),
+            };
             Action::Secret(SecretAction::Create(class, vec![secret]))
         }
         SimCommand::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
@@ -105,7 +114,16 @@ fn action(state: &State, step: &SimCommand) -> Action {
                 // Sometimes use the wrong version number.
                 let number = next(*n).saturating_add(u32::from(*off / 2));
                 let (id, sealed, activate, canary) = (id(*n), sealed(*n, 1), *activate, *off % 2);
-                NewVersion { id, number, sealed, activate, canary, label: None, expected: None }
+                NewVersion {
+                    id,
+                    number,
+                    sealed,
+                    activate,
+                    canary,
+                    label: None,
+                    expected: None,
+                    form: Form::default(),
+                }
             };
             Action::Secret(SecretAction::Rotate(class, ids.iter().map(version).collect()))
         }

@@ -9,6 +9,7 @@ use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, NodeStatus, Role};
+use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::tests::{grant, granting, spec};
 use crate::service::{Grant, ServiceSpec};
@@ -57,6 +58,7 @@ pub(crate) fn new_secret(n: u8, name: &str) -> NewObject {
         is_template: false,
         driver: None,
         sealed: sealed(),
+        form: Form::default(),
     }
 }
 
@@ -273,7 +275,16 @@ fn clone_is_unaffected_by_later_changes() {
 pub(crate) fn new_version(n: u8, number: u32) -> NewVersion {
     let sealed = sealed();
     let (activate, canary, label, expected) = (true, 0, None, None);
-    NewVersion { id: id(n), number, sealed, activate, canary, label, expected }
+    NewVersion {
+        id: id(n),
+        number,
+        sealed,
+        activate,
+        canary,
+        label,
+        expected,
+        form: Form::default(),
+    }
 }
 
 pub(crate) fn rotate(versions: Vec<NewVersion>) -> Action {

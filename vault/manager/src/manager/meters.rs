@@ -83,7 +83,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::DiskFull { .. } => "disk_full",
         CallError::Level(_) => "feature_level",
         CallError::Keys(_) => "data_keys",
-        CallError::Labels(_) => "labels",
+        CallError::Labels(_) | CallError::Fields(_) => "labels",
         CallError::VolumeInUse(_) => "in_use",
         CallError::Template(_) => "template",
         CallError::Service(_) | CallError::Spec(_) => "service",

@@ -6,6 +6,7 @@ use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::driver::Driver;
+use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_core::state::State;
 use coffer_core::state::command::{
@@ -27,6 +28,8 @@ pub struct NewSecret {
     /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
     pub value: Plaintext,
+    /// Whether the value is a JSON object, as returned by `fields::parse_object`.
+    pub is_object: bool,
 }
 
 /// The tasks that receive a new version immediately.
@@ -41,6 +44,8 @@ pub enum Readers {
 pub struct NextVersion {
     pub reference: String,
     pub value: Plaintext,
+    /// Whether the value is a JSON object, as returned by `fields::parse_object`.
+    pub is_object: bool,
     pub expected: Option<u64>,
 }
 
@@ -62,7 +67,7 @@ impl Manager {
             check_template(draft.is_template, &draft.value)?;
         }
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
-            let objects = self.seal_first(class, &drafts);
+            let objects = self.seal_first(class, &drafts)?;
             match self
                 .act_for(context.clone(), Action::Secret(SecretAction::Create(class, objects)))
                 .await
@@ -74,7 +79,7 @@ impl Manager {
         Err(Refusal::OldKey.into())
     }
 
-    fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Vec<NewObject> {
+    fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Result<Vec<NewObject>, CallError> {
         let ring = self.keys.ring();
         let key = ring.in_use(self.consensus.with_state(State::key_in_use));
         // Get all the randomness with a single system call.
@@ -86,12 +91,13 @@ impl Manager {
             let id = ObjectId::from_entropy(*entropy);
             let seal_context = self.seal_context(class, id, 1);
             let nonce = nonce.try_into().expect("the rest is a nonce");
+            let form = Form::of(id, draft.is_object, &draft.value)?;
             let sealed = seal(key, &seal_context, nonce, &draft.value);
             let NewSecret { name, labels, limit, is_template, driver, .. } = draft;
             let (name, labels, limit, is_template) =
                 (name.clone(), labels.clone(), *limit, *is_template);
             let driver = driver.clone();
-            NewObject { id, name, labels, limit, is_template, driver, sealed }
+            Ok(NewObject { id, name, labels, limit, is_template, driver, sealed, form })
         };
         drafts.iter().zip(&drawn).map(seal_one).collect()
     }
@@ -146,9 +152,10 @@ impl Manager {
             check_template(object.is_template, &version.value)?;
             let (id, number) = (object.id, object.next);
             let seal_context = self.seal_context(class, id, number);
+            let form = Form::of(id, version.is_object, &version.value)?;
             let sealed = seal(key, &seal_context, entropy::random(), &version.value);
             let (label, expected) = (label.cloned(), version.expected);
-            Ok(NewVersion { id, number, sealed, activate, canary, label, expected })
+            Ok(NewVersion { id, number, sealed, form, activate, canary, label, expected })
         };
         versions.iter().map(seal_one).collect()
     }

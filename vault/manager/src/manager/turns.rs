@@ -76,6 +76,7 @@ mod tests {
                 is_template: false,
                 driver: None,
                 value: Plaintext::new(vec![0; 600_000]),
+                is_object: false,
             };
             Box::pin(manager.create_secrets(context.clone(), Class::Config, vec![config]))
         };

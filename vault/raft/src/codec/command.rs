@@ -9,12 +9,11 @@ use coffer_core::feature::{Level, needed_to_apply};
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
 use coffer_core::keys::seal::{Epoch, Kind, Sealed};
 use coffer_core::labels::Labels;
-use coffer_core::name::SecretName;
-use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef};
+use coffer_core::secret::{Class, VersionLimit, VersionRef};
 use coffer_core::state::command::{
-    Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction, NewObject,
-    NewVersion, NodeAction, RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction,
-    TaskChange, TaskReport, UpdateObject, UseEpoch,
+    Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction, NodeAction,
+    RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange, TaskReport,
+    UpdateObject, UseEpoch,
 };
 use coffer_core::state::request::RequestId;
 use coffer_core::time::Timestamp;
@@ -24,9 +23,10 @@ use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 
 use super::common::{
-    canary_from, class_from, class_to, driver_from, driver_to, held_from, held_to, role_from,
-    sealed_from, sealed_to, state_from, status_from, status_to, versions_from, versions_to,
+    class_from, class_to, held_from, held_to, role_from, sealed_from, sealed_to, state_from,
+    status_from, status_to, versions_from, versions_to,
 };
+use super::new_value::{new_object_from, new_object_to, new_version_from, new_version_to};
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
@@ -426,55 +426,6 @@ fn all<S, T>(
     read: impl Fn(S) -> Result<T, CodecError>,
 ) -> Result<Vec<T>, CodecError> {
     stored.into_iter().map(read).collect()
-}
-
-fn new_object_to(object: &NewObject) -> stored::NewValue {
-    stored::NewValue {
-        id: object.id.to_string(),
-        name: object.name.to_string(),
-        labels: object.labels.as_map().clone(),
-        limit: object.limit.versions(),
-        sealed: Some(sealed_to(&object.sealed)),
-        is_template: object.is_template,
-        driver: object.driver.as_ref().map(|driver| driver_to(None, driver)),
-    }
-}
-
-fn new_object_from(value: stored::NewValue) -> Result<NewObject, CodecError> {
-    Ok(NewObject {
-        id: ObjectId::parse(&value.id)?,
-        name: SecretName::parse(&value.name)?,
-        labels: Labels::parse(value.labels)?,
-        limit: VersionLimit::parse(value.limit)?,
-        is_template: value.is_template,
-        driver: value.driver.as_ref().map(driver_from).transpose()?,
-        sealed: sealed_from(value.sealed)?,
-    })
-}
-
-fn new_version_to(version: &NewVersion) -> stored::NewVersion {
-    stored::NewVersion {
-        id: version.id.to_string(),
-        number: version.number,
-        sealed: Some(sealed_to(&version.sealed)),
-        activate: version.activate,
-        canary: version.canary.into(),
-        label: version.label.as_ref().map_or_else(String::new, VersionLabel::to_string),
-        expected: version.expected,
-    }
-}
-
-fn new_version_from(version: stored::NewVersion) -> Result<NewVersion, CodecError> {
-    let label = (!version.label.is_empty()).then(|| VersionLabel::parse(&version.label));
-    Ok(NewVersion {
-        id: ObjectId::parse(&version.id)?,
-        number: version.number,
-        sealed: sealed_from(version.sealed)?,
-        activate: version.activate,
-        canary: canary_from(version.canary)?,
-        label: label.transpose()?,
-        expected: version.expected,
-    })
 }
 
 fn update_to(class: Class, update: &UpdateObject) -> stored::Update {

@@ -25,6 +25,7 @@ use super::common::{
     class_from, class_to, driver_from, driver_to, held_from, held_to, meta_from, meta_to,
     sealed_from, sealed_to, state_from, status_from, status_to,
 };
+use super::new_value::form_from;
 use super::node::{node_from, node_to};
 use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
@@ -241,6 +242,7 @@ fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
         number: version.number,
         created_at: version.created_at.nanos(),
         sealed: Some(sealed_to(&version.sealed)),
+        fields: version.form.to_stored(),
     });
     let tags = object.tags.iter().map(|(label, number)| (label.to_string(), number));
     let moves = object.moves.iter().map(|one| stored::Move {
@@ -270,6 +272,7 @@ fn versioned_from(value: stored::Value) -> Result<Versioned, CodecError> {
             number: version.number,
             created_at: Timestamp::from_nanos(version.created_at),
             sealed: sealed_from(version.sealed)?,
+            form: form_from(version.fields)?,
         })
     });
     let tags = value.tags.into_iter();

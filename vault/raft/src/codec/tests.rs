@@ -31,6 +31,7 @@ use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName};
 use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
 use coffer_core::service::task::{HeldVersion, Task, TaskState, TaskStatus};
 use coffer_core::service::{
@@ -161,6 +162,7 @@ fn actions() -> Vec<(&'static str, Action)> {
         is_template: false,
         driver: None,
         sealed: sealed(7),
+        form: Form::default(),
     };
     let id = secret.id;
     let version = NewVersion {
@@ -171,6 +173,7 @@ fn actions() -> Vec<(&'static str, Action)> {
         canary: 0,
         label: Some(VersionLabel::parse("blue").unwrap()),
         expected: Some(2),
+        form: Form::default(),
     };
     let update = UpdateObject {
         id,

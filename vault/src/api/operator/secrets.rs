@@ -7,7 +7,7 @@ use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::{Named, SecretName};
 use coffer_core::secret::driver::{Driver, DriverName};
-use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
+use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned, fields};
 use coffer_core::state::State;
 use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::filter::Filters;
@@ -42,6 +42,11 @@ fn bounded<T>(many: Vec<T>) -> Result<Vec<T>, RequestError> {
     }
 }
 
+fn parse_value(class: Class, is_object: bool, value: Plaintext) -> Result<Plaintext, RequestError> {
+    let value = value.checked(class)?;
+    Ok(if is_object { fields::parse_object(value.expose())? } else { value })
+}
+
 pub(in crate::api) async fn create_secrets(
     daemon: &Daemon,
     class: Class,
@@ -59,19 +64,27 @@ pub(in crate::api) async fn create_secrets(
         fetch_first(daemon, class, value).await?;
     }
     let draft = |value: v1::NewValue| {
-        let v1::NewValue { spec, value, version_limit } = value;
+        let v1::NewValue { spec, value, version_limit, is_object } = value;
         // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
         let spec = needed("spec", spec)?;
         let is_template = template::is_template_driver(&spec.template_driver)?;
         let driver = driver_of(&spec)?;
         let (name, labels) = convert::value_spec(spec)?;
-        let value = value.checked(class)?;
+        let value = parse_value(class, is_object, value)?;
         let limit = match version_limit {
             0 => VersionLimit::default(),
             versions => VersionLimit::parse(versions)?,
         };
-        Ok::<_, RequestError>(NewSecret { name, labels, limit, is_template, driver, value })
+        Ok::<_, RequestError>(NewSecret {
+            name,
+            labels,
+            limit,
+            is_template,
+            driver,
+            value,
+            is_object,
+        })
     };
     let drafts: Result<Vec<_>, _> =
         bounded(values).and_then(|values| values.into_iter().map(draft).collect());
@@ -185,6 +198,7 @@ async fn read_secrets(
         number,
         version_index: secret.meta.version_index,
         value: value.expose().to_vec(),
+        is_object: secret.version(number).is_some_and(|version| version.form.is_object()),
     };
     Ok(Response::new(v1::ReadValuesResponse {
         values: read.into_iter().map(message).collect(),
@@ -276,9 +290,15 @@ pub(in crate::api) async fn rotate_secrets(
     let first = u8::try_from(canary).unwrap_or(u8::MAX);
     let readers = if keep_pending || first > 0 { Readers::First(first) } else { Readers::All };
     let next = |version: v1::NewVersion| {
-        let value = Plaintext::new(version.value).checked(class)?;
+        let is_object = version.is_object;
+        let value = parse_value(class, is_object, Plaintext::new(version.value))?;
         let expected = Some(version.expected).filter(|index| *index != 0);
-        Ok::<_, RequestError>(NextVersion { reference: version.reference, value, expected })
+        Ok::<_, RequestError>(NextVersion {
+            reference: version.reference,
+            value,
+            expected,
+            is_object,
+        })
     };
     let versions: Result<Vec<_>, _> = versions.into_iter().map(next).collect();
     let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();

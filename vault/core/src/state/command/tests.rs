@@ -72,13 +72,23 @@ fn new_object(n: u8) -> NewObject {
         is_template: false,
         driver: None,
         sealed: sealed(),
+        form: Form::default(),
     }
 }
 
 fn new_version(n: u8) -> NewVersion {
     let sealed = sealed();
     let (activate, canary, label, expected) = (true, 0, None, None);
-    NewVersion { id: id(n), number: 2, sealed, activate, canary, label, expected }
+    NewVersion {
+        id: id(n),
+        number: 2,
+        sealed,
+        activate,
+        canary,
+        label,
+        expected,
+        form: Form::default(),
+    }
 }
 
 #[test]

@@ -435,6 +435,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
     world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
     let (id, number) = (id_of("shop-conf"), 2);
     let version = NewVersion {
+        form: crate::secret::fields::Form::default(),
         id,
         number,
         sealed: sealed(),

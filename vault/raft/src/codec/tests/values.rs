@@ -1,6 +1,7 @@
 //! Tests the encoding of templates, secret drivers and canary versions.
 
 use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::secret::fields::Form;
 use coffer_core::state::command::{ClusterAction, SecretAction};
 
 use super::*;
@@ -20,6 +21,7 @@ fn template() -> NewObject {
         is_template: true,
         driver: None,
         sealed: sealed(14),
+        form: Form::default(),
     }
 }
 
@@ -32,6 +34,7 @@ fn canary_version() -> NewVersion {
         canary: 3,
         label: None,
         expected: None,
+        form: Form::default(),
     }
 }
 

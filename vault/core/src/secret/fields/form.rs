@@ -1,0 +1,77 @@
+//! The form of a version: the part of a value's structure that is known without decrypting it.
+
+use std::sync::Arc;
+
+use ring::digest;
+
+use super::{FIELDS_MAX, FieldName, FieldsError, members};
+use crate::id::ObjectId;
+use crate::keys::seal::Plaintext;
+
+/// The size of the two allocations that hold an object's digests, excluding the digests.
+const OVERHEAD_BYTES: u64 = 64;
+
+type NameDigest = [u8; 8];
+
+/// Either raw bytes (the default) or a JSON object with certain fields.
+///
+/// It holds digests of the field names, salted with the secret's ID, so that `State::apply` can
+/// protect a granted field. They confirm a guessed name, but reveal nothing about its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Form(Option<Arc<Digests>>);
+
+/// Sorted digests. The extra indirection keeps `Form` one word long.
+#[derive(Debug, PartialEq, Eq)]
+struct Digests(Box<[NameDigest]>);
+
+impl Form {
+    /// Returns the form of a value. An object must come from `parse_object` or `merge`.
+    pub fn of(id: ObjectId, is_object: bool, value: &Plaintext) -> Result<Self, FieldsError> {
+        if !is_object {
+            return Ok(Self::default());
+        }
+        let digests = members(value.expose())?.keys().map(|name| name_digest(id, name)).collect();
+        Self::of_digests(digests).ok_or(FieldsError::TooManyFields)
+    }
+
+    /// Parses the result of `to_stored`. Returns `None` if its length is invalid.
+    pub fn parse_stored(stored: Option<&[u8]>) -> Option<Self> {
+        match stored.map(<[u8]>::as_chunks) {
+            None => Some(Self::default()),
+            Some((digests, [])) => Self::of_digests(digests.into()),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns an object's concatenated digests, or `None` for raw bytes.
+    pub fn to_stored(&self) -> Option<Vec<u8>> {
+        self.0.as_ref().map(|digests| digests.0.concat())
+    }
+
+    pub fn is_object(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Returns whether the value is an object with this field. `id` is the secret's ID.
+    pub fn has(&self, id: ObjectId, field: &FieldName) -> bool {
+        let Some(digests) = &self.0 else { return false };
+        digests.0.binary_search(&name_digest(id, field.as_str())).is_ok()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let Some(digests) = &self.0 else { return 0 };
+        u64::try_from(size_of_val(&*digests.0)).unwrap_or(u64::MAX).saturating_add(OVERHEAD_BYTES)
+    }
+
+    fn of_digests(mut digests: Box<[NameDigest]>) -> Option<Self> {
+        digests.sort_unstable();
+        (digests.len() <= FIELDS_MAX).then(|| Self(Some(Arc::new(Digests(digests)))))
+    }
+}
+
+fn name_digest(id: ObjectId, name: &str) -> NameDigest {
+    let mut context = digest::Context::new(&digest::SHA256);
+    context.update(id.as_bytes());
+    context.update(name.as_bytes());
+    *context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}

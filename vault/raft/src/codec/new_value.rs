@@ -1,0 +1,69 @@
+//! Encoding of new secrets and configs, and of their new versions.
+
+use coffer_core::id::ObjectId;
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::secret::fields::Form;
+use coffer_core::secret::{VersionLabel, VersionLimit};
+use coffer_core::state::command::{NewObject, NewVersion};
+use coffer_proto::stored;
+
+use super::CodecError;
+use super::common::{canary_from, driver_from, driver_to, sealed_from, sealed_to};
+
+pub(super) fn new_object_to(object: &NewObject) -> stored::NewValue {
+    stored::NewValue {
+        id: object.id.to_string(),
+        name: object.name.to_string(),
+        labels: object.labels.as_map().clone(),
+        limit: object.limit.versions(),
+        sealed: Some(sealed_to(&object.sealed)),
+        is_template: object.is_template,
+        driver: object.driver.as_ref().map(|driver| driver_to(None, driver)),
+        fields: object.form.to_stored(),
+    }
+}
+
+pub(super) fn new_object_from(value: stored::NewValue) -> Result<NewObject, CodecError> {
+    Ok(NewObject {
+        id: ObjectId::parse(&value.id)?,
+        name: SecretName::parse(&value.name)?,
+        labels: Labels::parse(value.labels)?,
+        limit: VersionLimit::parse(value.limit)?,
+        is_template: value.is_template,
+        driver: value.driver.as_ref().map(driver_from).transpose()?,
+        sealed: sealed_from(value.sealed)?,
+        form: form_from(value.fields)?,
+    })
+}
+
+pub(super) fn new_version_to(version: &NewVersion) -> stored::NewVersion {
+    stored::NewVersion {
+        id: version.id.to_string(),
+        number: version.number,
+        sealed: Some(sealed_to(&version.sealed)),
+        activate: version.activate,
+        canary: version.canary.into(),
+        label: version.label.as_ref().map_or_else(String::new, VersionLabel::to_string),
+        expected: version.expected,
+        fields: version.form.to_stored(),
+    }
+}
+
+pub(super) fn new_version_from(version: stored::NewVersion) -> Result<NewVersion, CodecError> {
+    let label = (!version.label.is_empty()).then(|| VersionLabel::parse(&version.label));
+    Ok(NewVersion {
+        id: ObjectId::parse(&version.id)?,
+        number: version.number,
+        sealed: sealed_from(version.sealed)?,
+        activate: version.activate,
+        canary: canary_from(version.canary)?,
+        label: label.transpose()?,
+        expected: version.expected,
+        form: form_from(version.fields)?,
+    })
+}
+
+pub(super) fn form_from(fields: Option<Vec<u8>>) -> Result<Form, CodecError> {
+    Form::parse_stored(fields.as_deref()).ok_or(CodecError::Missing { field: "field digests" })
+}
