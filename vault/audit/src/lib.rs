@@ -16,6 +16,7 @@ mod filter;
 mod queue;
 mod record;
 mod refusal;
+mod repeats;
 mod rescue;
 pub mod secret_access;
 mod sink;
@@ -29,11 +30,11 @@ use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 
 use coffer_core::access::Caller;
-use coffer_core::audit::attribution::Note;
+use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_core::state::command::Outcome;
+use coffer_core::state::command::{Actor, Outcome};
 use coffer_os::{counted_as, fail_stop, simulation};
 use coffer_pki::issued::Record as Issued;
 use coffer_storage::log::{self, Fault, LogError, LogKey};
@@ -46,6 +47,7 @@ pub use filter::{Filter, OPEN_CALL, Page, Span};
 use queue::RecordQueue;
 pub use record::{Record, RemovedObject};
 pub use refusal::code_of;
+pub use repeats::ReadKey;
 pub use sink::Sink;
 use writer_thread::{WriterGuard, WriterThread};
 
@@ -83,7 +85,7 @@ pub struct RecordedCall {
 /// Details that a handler collects for its call's audit record.
 #[derive(Debug, Default)]
 pub struct AuditContext {
-    /// Set once the call will be recorded through the Raft log.
+    /// Set once the call will be recorded through the Raft log, or was counted as a repeated read.
     pub is_logged: AtomicBool,
     pub note: Mutex<Note>,
     /// The objects that the call named, to be recorded if it is rejected.
@@ -244,7 +246,25 @@ impl Audit {
         }
     }
 
-    /// Waits until everything recorded so far is on disk.
+    /// Starts counting the repeats of a read that has been committed to the Raft log.
+    pub fn allow_repeats(&self, key: ReadKey) {
+        if let Some(shared) = &self.0 {
+            shared.waiting.allow_repeats(key);
+        }
+    }
+
+    /// Counts a read if it repeats one from the last minute. If this returns false, the read must
+    /// go through the Raft log.
+    pub fn count_repeat(
+        &self,
+        key: &ReadKey,
+        actor: &Actor,
+        attribute: impl FnOnce() -> Option<Attribution>,
+    ) -> bool {
+        self.0.as_ref().is_some_and(|shared| shared.waiting.count_repeat(key, actor, attribute))
+    }
+
+    /// Waits until everything recorded so far is on disk, except some counts of repeated reads.
     pub fn flush(&self) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(true))
     }

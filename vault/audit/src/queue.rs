@@ -5,10 +5,13 @@ use std::io;
 use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::state::command::Actor;
 use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
 use super::aggregate::Aggregator;
+use super::repeats::{ReadKey, Repeats};
 use super::{Record, RecordedCall};
 
 /// The maximum time for which the record of a read-only call is buffered. This bounds how much a
@@ -47,6 +50,7 @@ struct QueueState {
     /// Calls that arrived while the logs were still loading, before `exported` was set.
     early: Vec<RecordedCall>,
     aggregator: Aggregator,
+    repeats: Repeats,
     flushes: Vec<Flush>,
     is_ending: bool,
     has_ended: bool,
@@ -71,6 +75,25 @@ impl RecordQueue {
             self.work.notify_one();
         }
         Ok(())
+    }
+
+    pub(super) fn allow_repeats(&self, key: ReadKey) {
+        let mut pending = self.pending.lock();
+        if pending.is_idle() {
+            self.work.notify_one();
+        }
+        let replaced = pending.repeats.open(key, clock::now().secs());
+        pending.records.extend(replaced);
+    }
+
+    pub(super) fn count_repeat(
+        &self,
+        key: &ReadKey,
+        actor: &Actor,
+        attribute: impl FnOnce() -> Option<Attribution>,
+    ) -> bool {
+        let mut pending = self.pending.lock();
+        !pending.has_ended && pending.repeats.count(key, clock::now(), actor, attribute)
     }
 
     /// Waits until everything recorded so far is on disk.
@@ -110,8 +133,13 @@ impl RecordQueue {
         // each reallocation.
         let next = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
         let mut records = std::mem::replace(&mut pending.records, next);
-        records.extend(pending.aggregator.take(clock::now().secs(), all));
+        let now_secs = clock::now().secs();
+        records.extend(pending.aggregator.take(now_secs, all));
         let (flushes, is_ending) = (std::mem::take(&mut pending.flushes), pending.is_ending);
+        records.extend(pending.repeats.take_closed(now_secs, is_ending));
+        if !flushes.is_empty() {
+            records.extend(pending.repeats.take_early(now_secs));
+        }
         drop(pending);
         room.notify_all();
         (records, flushes, is_ending)
@@ -155,6 +183,9 @@ impl QueueState {
     }
 
     fn is_idle(&self) -> bool {
-        self.records.is_empty() && !self.is_urgent() && self.aggregator.is_empty()
+        self.records.is_empty()
+            && !self.is_urgent()
+            && self.aggregator.is_empty()
+            && self.repeats.is_empty()
     }
 }

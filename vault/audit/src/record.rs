@@ -130,7 +130,8 @@ impl Record {
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,
-            0 if gives_keys => Log::Reads,
+            // Outside the Raft log, only the counts of repeated reads have versions.
+            0 if gives_keys || !self.versions.is_empty() => Log::Reads,
             0 => Log::Calls,
             _ if is_read() => Log::Reads,
             _ => Log::Changes,

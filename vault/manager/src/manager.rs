@@ -25,6 +25,7 @@ pub mod own_certificate;
 pub mod peer_key;
 mod peer_probe;
 mod rate_limit;
+mod reads;
 pub mod reports;
 mod roots;
 mod secrets;
@@ -50,10 +51,10 @@ use coffer_core::cluster::Cluster;
 use coffer_core::cluster::renewal::Renewals;
 use coffer_core::feature::{self, LevelTooLow};
 use coffer_core::id::{NodeId, ObjectId};
-use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, open_into};
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::LabelsError;
-use coffer_core::secret::{Class, Version};
+use coffer_core::secret::Class;
 use coffer_core::service::volume::VolumeInUse;
 use coffer_core::service::{ChangeError, SpecError};
 use coffer_core::state::State;
@@ -62,7 +63,7 @@ use coffer_core::state::growth::CapacityError;
 use coffer_core::state::request::RequestId;
 use coffer_core::template::TemplateError;
 use coffer_core::time::Timestamp;
-use coffer_memory::{GuardError, Guarded};
+use coffer_memory::GuardError;
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
 use coffer_os::state_dir::HomeError;
 use coffer_pki::rotation::Generation;
@@ -164,6 +165,8 @@ pub enum CallError {
     #[error(transparent)]
     Keys(#[from] KeyChangeError),
     #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
     Labels(#[from] LabelsError),
     #[error(transparent)]
     Fields(#[from] FieldsError),
@@ -231,6 +234,7 @@ pub struct Manager {
     prefix_share: u8,
     under_way: InFlightGrowth,
     turns: QueueSlots,
+    first_reads: reads::FirstReads,
     meters: Arc<Meters>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
@@ -315,6 +319,7 @@ impl Manager {
             prefix_share,
             under_way: InFlightGrowth::default(),
             turns: QueueSlots::default(),
+            first_reads: reads::FirstReads::default(),
             meters,
             sessions: Sessions::default(),
             renewals: Mutex::default(),
@@ -521,35 +526,6 @@ impl Manager {
         let epoch = self.consensus.view().state.epoch();
         self.act_for(context, Action::Keys(KeysAction::WantEpochAfter(epoch))).await?;
         Ok(())
-    }
-
-    /// Decrypts a version of a secret or config into guarded memory. If the version comes from an
-    /// older view and its key has since been destroyed, the re-encrypted copy is used instead.
-    pub fn open_version(
-        &self,
-        class: Class,
-        id: ObjectId,
-        version: &Version,
-    ) -> Result<Guarded, ValueError> {
-        let context = self.seal_context(class, id, version.number);
-        let opened = self.open_guarded(&context, &version.sealed);
-        let Err(ValueError::Epoch { .. }) = opened else { return opened };
-        let view = self.consensus.view();
-        let object = view.state.of_class(class).get(id);
-        let now = object.and_then(|object| object.version(version.number));
-        now.map_or(opened, |now| self.open_guarded(&context, &now.sealed))
-    }
-
-    fn open_guarded(&self, context: &SealContext, sealed: &Sealed) -> Result<Guarded, ValueError> {
-        let epoch = sealed.epoch;
-        let ring = self.keys.ring();
-        let key = ring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
-        let mut opened = Ok(());
-        let value = Guarded::filled(sealed.value_len(), |bytes| {
-            opened = open_into(key, context, sealed, bytes);
-        })?;
-        opened?;
-        Ok(value)
     }
 
     /// Decrypts one of the cluster's internal values, such as a join token. Like `open_version`, it

@@ -51,6 +51,7 @@ pub fn of_manager_call(error: &CallError) -> Status {
         CallError::Template(error) => Status::new(Code::InvalidArgument, error.to_string()),
         CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
         CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Value(error) => Status::new(Code::Internal, chain(error)),
         CallError::Keys(error) => Status::new(Code::Internal, chain(error)),
     }
 }

@@ -10,7 +10,7 @@ use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::secret::{Class, VersionRef, Versioned};
-use coffer_core::state::command::{Action, ClusterAction, Refusal, SecretAction};
+use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_memory::Guarded;
 use coffer_os::{clock, counted_as, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
@@ -18,13 +18,10 @@ use coffer_pki::login::{IssueError, IssueParams};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 use coffer_pki::token::TokenSecret;
+use coffer_raft::Freshness;
 
 use super::rate_limit::RateLimitKind;
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
-
-/// The number of values that count as one read for rate limiting. They take about as much space in
-/// the audit log as the rest of the record.
-const VALUES_PER_READ: usize = 8;
 
 /// An error from obtaining a key, certificate or value for an API client.
 #[derive(Debug, thiserror::Error)]
@@ -72,14 +69,15 @@ pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<Lim
 }
 
 impl Manager {
-    /// Records a read in the Raft log, and then returns as many of the requested values as fit in
-    /// one response, along with the index of the log entry.
+    /// Audits a read, and then returns as many of the requested values as fit in one response,
+    /// along with a log index that includes the read. `freshness` must give a linearizable view.
     pub async fn read_values(
         &self,
         context: RequestContext,
+        freshness: Freshness,
         wanted: &[(String, VersionRef)],
     ) -> Result<(Vec<ReadValue>, u64), AccessError> {
-        let view = self.read().await?;
+        let view = self.read_as(freshness).await?;
         let rights = self.rights(&view.state, &context);
         let (mut found, mut bytes) = (Vec::new(), 0);
         for (reference, version) in wanted {
@@ -98,14 +96,7 @@ impl Manager {
         let mut named = BTreeSet::new();
         let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
         let versions: Vec<_> = versions.filter(|version| named.insert(*version)).collect();
-        if let Some(key) = limit_key(&context, &rights) {
-            // The rate limit protects the audit log from flooding, so a read of many values counts
-            // as several reads.
-            (0..=versions.len() / VALUES_PER_READ)
-                .try_for_each(|_| self.count(RateLimitKind::Reads, key))?;
-        }
-        let index =
-            self.act_for(context, Action::Secret(SecretAction::Read(versions))).await?.index;
+        let index = self.record_read(context, &view.state, &rights, versions).await?;
         let opened = found.into_iter().map(|(secret, version)| {
             let value = self.open_version(Class::Secret, secret.id, version)?;
             Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })

@@ -82,7 +82,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::NoRoom(CapacityError::Tasks { .. }) => "tasks_too_many",
         CallError::DiskFull { .. } => "disk_full",
         CallError::Level(_) => "feature_level",
-        CallError::Keys(_) => "data_keys",
+        CallError::Keys(_) | CallError::Value(_) => "data_keys",
         CallError::Labels(_) | CallError::Fields(_) => "labels",
         CallError::VolumeInUse(_) => "in_use",
         CallError::Template(_) => "template",

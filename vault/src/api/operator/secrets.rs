@@ -186,13 +186,14 @@ async fn read_secrets(
     if let Some(Denied(status)) = request.extensions().get() {
         return Err(status.clone());
     }
+    let freshness = crate::api::read_consistency::of(&request);
     let wanted =
         bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|one| {
             let version = if one.version.is_empty() { "current" } else { &one.version };
             Ok::<_, RequestError>((one.reference, VersionRef::parse(version)?))
         });
     let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
-    let (read, index) = daemon.manager()?.read_values(context, &wanted).await?;
+    let (read, index) = daemon.manager()?.read_values(context, freshness, &wanted).await?;
     let message = |ReadValue { secret, number, value }| v1::PlainValue {
         name: secret.name.to_string(),
         number,

@@ -1,0 +1,194 @@
+//! Counts repeated reads of secrets, so that polling clients fill neither the Raft log nor the
+//! audit log.
+//!
+//! A read that went through the Raft log opens a window. Until the window closes, the same read
+//! only adds to one counted record. A crash can lose that count, but never the first read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::id::ObjectId;
+use coffer_core::state::command::Actor;
+use coffer_core::time::Timestamp;
+use coffer_core::token_bucket::{Rate, TokenBucket};
+
+use super::Record;
+
+const WINDOW_SECS: u64 = 60;
+/// The limit on versions in all open windows. Further reads go through the Raft log each time.
+const VERSIONS_MAX: usize = 100_000;
+/// The limit on counts that are written for a query before their window closes. Without it, a
+/// caller could alternate reads and queries to fill the log.
+const EARLY_RECORDS: Rate = Rate { burst: 1_000, every_secs: 10 };
+
+/// The details that two reads must share for one to be a repeat of the other.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReadKey {
+    versions: Vec<(ObjectId, u32)>,
+    call: u16,
+    identity: Option<ObjectId>,
+    uid: u32,
+    login_user: Option<Arc<str>>,
+    /// The name and serial number of a `--tls-ca` client's certificate.
+    client: Option<(String, Vec<u8>)>,
+}
+
+impl ReadKey {
+    pub fn new(actor: &Actor, identity: Option<ObjectId>, versions: Vec<(ObjectId, u32)>) -> Self {
+        let client = actor.client.as_ref().map(|it| (it.name().to_owned(), it.serial().to_vec()));
+        let login_user = actor.login_user.clone();
+        Self { versions, call: actor.call, identity, uid: actor.uid, login_user, client }
+    }
+}
+
+/// The open windows of all callers.
+pub(super) struct Repeats {
+    windows: BTreeMap<ReadKey, Window>,
+    versions: usize,
+    early: TokenBucket,
+    swept_at_secs: u64,
+}
+
+struct Window {
+    opened_at_secs: u64,
+    counted: Option<Box<Record>>,
+}
+
+impl Window {
+    fn is_open(&self, now_secs: u64) -> bool {
+        now_secs.abs_diff(self.opened_at_secs) < WINDOW_SECS
+    }
+}
+
+impl Default for Repeats {
+    fn default() -> Self {
+        let early = TokenBucket::new(EARLY_RECORDS, 0);
+        Self { windows: BTreeMap::new(), versions: 0, early, swept_at_secs: 0 }
+    }
+}
+
+impl Repeats {
+    /// Opens a window if there is room. Returns the count of the window that it replaces.
+    pub(super) fn open(&mut self, key: ReadKey, now_secs: u64) -> Option<Record> {
+        if !self.windows.contains_key(&key) {
+            if key.versions.is_empty() || self.versions + key.versions.len() > VERSIONS_MAX {
+                return None;
+            }
+            self.versions += key.versions.len();
+        }
+        let replaced = self.windows.insert(key, Window { opened_at_secs: now_secs, counted: None });
+        Some(*replaced?.counted?)
+    }
+
+    /// Counts a read, or returns false if it has no open window.
+    pub(super) fn count(
+        &mut self,
+        key: &ReadKey,
+        now: Timestamp,
+        actor: &Actor,
+        attribute: impl FnOnce() -> Option<Attribution>,
+    ) -> bool {
+        let Some(window) = self.windows.get_mut(key).filter(|it| it.is_open(now.secs())) else {
+            return false;
+        };
+        let counted = window.counted.get_or_insert_with(|| {
+            let (touched, versions) = key.versions.iter().copied().unzip();
+            let record = Record::new(now, actor.clone(), attribute());
+            Box::new(Record { touched, versions, times: 0, ..record })
+        });
+        (counted.at, counted.times) = (now, counted.times.saturating_add(1));
+        // The record keeps only the details that are true of every read that it counts.
+        counted.actor.address.take_if(|first| Some(*first) != actor.address);
+        if counted.actor.key.take_if(|first| Some(*first) != actor.key).is_some() {
+            "several logins".clone_into(&mut counted.attribution.login);
+        }
+        if counted.actor.pid != actor.pid {
+            counted.actor.pid = 0;
+        }
+        true
+    }
+
+    /// Removes the windows that have closed, or all of them, and returns their counts.
+    pub(super) fn take_closed(&mut self, now_secs: u64, all: bool) -> Vec<Record> {
+        let mut taken = Vec::new();
+        if std::mem::replace(&mut self.swept_at_secs, now_secs) == now_secs && !all {
+            return taken;
+        }
+        for (key, window) in self.windows.extract_if(.., |_, it| all || !it.is_open(now_secs)) {
+            self.versions -= key.versions.len();
+            taken.extend(window.counted.map(|record| *record));
+        }
+        taken
+    }
+
+    /// Returns as many counts of open windows as the rate limit allows.
+    pub(super) fn take_early(&mut self, now_secs: u64) -> Vec<Record> {
+        let mut counts = self.windows.values_mut().filter_map(|window| window.counted.take());
+        let mut taken = Vec::new();
+        while self.early.has_tokens(now_secs)
+            && let Some(record) = counts.next()
+        {
+            self.early.take(record.touched.len());
+            taken.push(*record);
+        }
+        taken
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.windows.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::access::Call;
+    use coffer_core::audit::Log;
+
+    use super::*;
+
+    fn key(versions: usize) -> ReadKey {
+        ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, 1); versions])
+    }
+
+    fn count(repeats: &mut Repeats, key: &ReadKey, secs: u64) -> bool {
+        let address = format!("10.0.0.{secs}").parse().ok();
+        let actor = Actor { call: Call::SecretsRead.number(), address, ..Actor::CLUSTER };
+        repeats.count(key, Timestamp::from_nanos(secs * 1_000_000_000), &actor, || None)
+    }
+
+    #[test]
+    fn repeats_share_one_record_for_a_minute() {
+        let mut repeats = Repeats::default();
+        repeats.open(key(1), 100);
+        for (secs, is_counted) in [(100, true), (159, true), (160, false), (5, false)] {
+            assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
+        }
+        assert!(repeats.take_closed(159, false).is_empty());
+        let [record] = repeats.take_closed(160, false).try_into().unwrap();
+        assert_eq!((record.times, record.log(), record.actor.address), (2, Log::Reads, None));
+        assert!(repeats.is_empty());
+    }
+
+    #[test]
+    fn queries_cannot_turn_every_repeat_into_a_record() {
+        let (mut repeats, mut written) = (Repeats::default(), 0);
+        repeats.open(key(1), 0);
+        for _ in 0..3_000 {
+            count(&mut repeats, &key(1), 0);
+            written += repeats.take_early(0).len();
+        }
+        assert_eq!((written, repeats.open(key(1), 60).unwrap().times), (1_000, 2_000));
+    }
+
+    #[test]
+    fn no_window_opens_while_the_table_is_full() {
+        let mut repeats = Repeats::default();
+        repeats.open(key(VERSIONS_MAX), 0);
+        for (secs, is_counted) in [(1, false), (60, true)] {
+            repeats.take_closed(secs, false);
+            repeats.open(key(1), secs);
+            assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
+        }
+    }
+}

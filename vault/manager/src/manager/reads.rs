@@ -1,0 +1,136 @@
+//! Authorizes and audits reads of secrets, and decrypts versions.
+
+use std::sync::atomic::Ordering;
+
+use coffer_audit::ReadKey;
+use coffer_core::access::Rights;
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::id::ObjectId;
+use coffer_core::keys::seal::{Plaintext, SealContext, Sealed, open_into};
+use coffer_core::secret::{Class, Version, VersionRef, Versioned};
+use coffer_core::state::State;
+use coffer_core::state::command::{Action, Actor, Refusal, SecretAction};
+use coffer_memory::Guarded;
+use coffer_os::per_key::PerKey;
+use tokio::sync::Mutex;
+
+use super::access::limit_key;
+use super::rate_limit::RateLimitKind;
+use super::{CallError, Manager, RequestContext, ValueError};
+
+/// The number of values that count as one read for rate limiting. They take about as much space in
+/// the audit log as the rest of the record.
+const VALUES_PER_READ: usize = 8;
+
+/// A lock for each read that is on its way into the Raft log. Identical reads wait for it and then
+/// count as repeats, so that clients that poll in step do not use up their identity's limit.
+pub(super) type FirstReads = PerKey<ReadKey, Mutex<()>>;
+
+impl Manager {
+    /// Authorizes and audits a read of one version, and returns its value. `state` must come from a
+    /// linearizable view.
+    pub async fn read_version(
+        &self,
+        context: RequestContext,
+        state: &State,
+        secret: &Versioned,
+        number: u32,
+    ) -> Result<Plaintext, CallError> {
+        let rights = self.rights(state, &context);
+        self.record_read(context, state, &rights, vec![(secret.id, number)]).await?;
+        let version = secret.version(number).ok_or_else(|| {
+            let (name, version) = (secret.name.clone(), VersionRef::Number(number));
+            Refusal::NoVersion { kind: Class::Secret.into(), name, version }
+        })?;
+        Ok(self.open_version_with(Class::Secret, secret.id, version, Self::open_plain)?)
+    }
+
+    /// Authorizes a read, and either commits it to the Raft log or counts it as a repeat. Returns a
+    /// log index that includes the read.
+    pub(super) async fn record_read(
+        &self,
+        context: RequestContext,
+        state: &State,
+        rights: &Rights,
+        versions: Vec<(ObjectId, u32)>,
+    ) -> Result<u64, CallError> {
+        let (actor, now) = (context.actor.clone().unwrap_or(Actor::CLUSTER), self.now());
+        let key = ReadKey::new(&actor, rights.identity().map(|one| one.id), versions.clone());
+        let (count, action) = (versions.len(), Action::Secret(SecretAction::Read(versions)));
+        state.judge(rights, &action, now)?;
+        let attribute = || {
+            let needs = state.needs(&action, now);
+            let binding = needs.first().and_then(|need| rights.binding_for(need));
+            Attribution::of(rights, binding, String::new())
+        };
+        if !self.audit.count_repeat(&key, &actor, attribute) {
+            let first = self.first_reads.of(key.clone(), Mutex::default);
+            let _first = first.lock().await;
+            if !self.audit.count_repeat(&key, &actor, attribute) {
+                self.charge_read(&context, rights, count)?;
+                let index = Box::pin(self.act_for(context, action)).await?.index;
+                self.audit.allow_repeats(key);
+                return Ok(index);
+            }
+        }
+        if let Some(audited) = context.audited {
+            audited.is_logged.store(true, Ordering::Relaxed);
+        }
+        Ok(state.index())
+    }
+
+    /// Applies the rate limit. It protects the audit log from flooding, so a read of many values
+    /// counts as several reads.
+    fn charge_read(
+        &self,
+        context: &RequestContext,
+        rights: &Rights,
+        values: usize,
+    ) -> Result<(), CallError> {
+        let Some(key) = limit_key(context, rights) else { return Ok(()) };
+        (0..=values / VALUES_PER_READ).try_for_each(|_| self.count(RateLimitKind::Reads, key))
+    }
+
+    /// Decrypts a version of a secret or config into guarded memory. If the version comes from an
+    /// older view and its key has since been destroyed, the re-encrypted copy is used instead.
+    pub fn open_version(
+        &self,
+        class: Class,
+        id: ObjectId,
+        version: &Version,
+    ) -> Result<Guarded, ValueError> {
+        self.open_version_with(class, id, version, Self::open_guarded)
+    }
+
+    fn open_version_with<T>(
+        &self,
+        class: Class,
+        id: ObjectId,
+        version: &Version,
+        open: fn(&Self, &SealContext, &Sealed) -> Result<T, ValueError>,
+    ) -> Result<T, ValueError> {
+        let context = self.seal_context(class, id, version.number);
+        let opened = open(self, &context, &version.sealed);
+        let Err(ValueError::Epoch { .. }) = opened else { return opened };
+        let view = self.consensus.view();
+        let object = view.state.of_class(class).get(id);
+        let now = object.and_then(|object| object.version(version.number));
+        now.map_or(opened, |now| open(self, &context, &now.sealed))
+    }
+
+    pub(super) fn open_guarded(
+        &self,
+        context: &SealContext,
+        sealed: &Sealed,
+    ) -> Result<Guarded, ValueError> {
+        let epoch = sealed.epoch;
+        let ring = self.keys.ring();
+        let key = ring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
+        let mut opened = Ok(());
+        let value = Guarded::filled(sealed.value_len(), |bytes| {
+            opened = open_into(key, context, sealed, bytes);
+        })?;
+        opened?;
+        Ok(value)
+    }
+}
