@@ -32,6 +32,7 @@ pub mod stolen_root;
 pub mod stranger;
 pub mod supervisor;
 pub mod trace;
+pub mod vault_api;
 pub mod wait;
 pub mod warnings;
 pub mod wire;

@@ -7,22 +7,11 @@ use std::process::{Child, Command, Stdio};
 
 use coffer_tests::hosts::on;
 use coffer_tests::node::clean;
+pub(crate) use coffer_tests::vault_api::{api_addr, serving};
 use coffer_tests::{Node, Run, Scratch, binaries, engine, skipped, wait_until};
 
 /// The exit code of `coffer` when its session is no longer valid.
 pub(crate) const LOGIN_ENDED: Option<i32> = Some(4);
-
-/// Returns the address of a node's remote API.
-pub(crate) fn api_addr(node: &Node) -> String {
-    let (host, _) = node.address().and_then(|address| address.rsplit_once(':')).unwrap();
-    format!("{host}:2376")
-}
-
-/// Returns the node with `--api-addr` set.
-pub(crate) fn serving(node: Node) -> Node {
-    let addr = api_addr(&node);
-    node.with_environment(vec![("COFFERD_API_ADDR".to_owned(), addr)])
-}
 
 /// Returns `COUNT` local nodes that serve the remote API. Reports a skip and returns `None` if they
 /// cannot run or SSH is missing.

@@ -1,0 +1,293 @@
+//! A blocking HTTP/1.1 client that sends paths, headers and bodies exactly as given.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use coffer_pki::pem::pem_to_der;
+use serde_json::Value;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+use super::{api_addr, token};
+use crate::node::clean;
+use crate::scratch::random_name;
+use crate::wait::WAIT_TIMEOUT;
+use crate::{Node, wait_for};
+
+const TOKEN_HEADER: &str = "X-Vault-Token";
+
+/// A server's address and the headers to send to it. All paths are relative to `/v1/`.
+#[derive(Clone)]
+pub struct Client {
+    transport: Transport,
+    headers: Vec<(String, String)>,
+}
+
+#[derive(Clone)]
+enum Transport {
+    Tls { addr: String, ca: PathBuf, config: Arc<ClientConfig> },
+    Plain(String),
+    Socket(PathBuf),
+}
+
+trait Stream: Read + Write + Send {}
+impl<T: Read + Write + Send> Stream for T {}
+
+/// A connection that stays open between requests.
+pub struct Connection {
+    stream: BufReader<Box<dyn Stream>>,
+    /// The source of the headers. Replace it to send another token on the same connection.
+    pub client: Client,
+}
+
+/// An HTTP response.
+pub struct Reply {
+    pub status: u16,
+    pub body: Vec<u8>,
+    /// The parsed body, or null if it is not JSON.
+    pub json: Value,
+    head: String,
+}
+
+impl Client {
+    /// Waits for a manager's API port, and returns a client without a token.
+    #[track_caller]
+    pub fn of(node: &Node) -> Self {
+        let pem = node.coffer(&["swarm", "api", "--ca"]).assert_ok();
+        let mut roots = RootCertStore::empty();
+        roots.add(pem_to_der(&pem).unwrap().remove(0).into()).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let ca = node.scratch().file(&format!("api-{}.pem", random_name()), pem.as_bytes());
+        let transport = Transport::Tls { addr: api_addr(node), ca, config: Arc::new(config) };
+        let client = Self { transport, headers: Vec::new() };
+        wait_for("the API port", || client.try_send("GET", "sys/health", b""));
+        client
+    }
+
+    /// Like `of`, with a token for a new identity that is an admin over `*`.
+    #[track_caller]
+    pub fn admin(node: &Node) -> Self {
+        Self::of(node).with_token(&token(node, &format!("admin-{}", random_name()), "admin", "*"))
+    }
+
+    /// Returns a client for a node's Unix socket, without a token.
+    pub fn socket(node: &Node) -> Self {
+        Self { transport: Transport::Socket(node.socket()), headers: Vec::new() }
+    }
+
+    pub(super) fn plain(addr: String) -> Self {
+        Self { transport: Transport::Plain(addr), headers: Vec::new() }
+    }
+
+    pub fn with_token(&self, token: &str) -> Self {
+        self.with_header(TOKEN_HEADER, token)
+    }
+
+    pub fn without_token(&self) -> Self {
+        self.without_header(TOKEN_HEADER)
+    }
+
+    /// Returns a copy that sends this header, instead of any earlier one with the same name.
+    pub fn with_header(&self, name: &str, value: &str) -> Self {
+        let mut client = self.without_header(name);
+        client.headers.push((name.to_owned(), value.to_owned()));
+        client
+    }
+
+    fn without_header(&self, name: &str) -> Self {
+        let mut client = self.clone();
+        client.headers.retain(|(other, _)| other != name);
+        client
+    }
+
+    pub fn token(&self) -> Option<&str> {
+        self.headers.iter().find(|(name, _)| name == TOKEN_HEADER).map(|(_, token)| token.as_str())
+    }
+
+    /// Returns the value for `VAULT_ADDR`.
+    pub fn url(&self) -> String {
+        match &self.transport {
+            Transport::Tls { addr, .. } => format!("https://{addr}"),
+            Transport::Plain(addr) => format!("http://{addr}"),
+            Transport::Socket(path) => format!("unix://{}", path.display()),
+        }
+    }
+
+    /// Builds a command with this client's `VAULT_ADDR`, `VAULT_CACERT` and `VAULT_TOKEN`, and none
+    /// of the user's own settings for Vault.
+    pub fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = clean(program.as_ref());
+        for (name, _) in std::env::vars_os() {
+            if ["VAULT_", "BAO_"].iter().any(|start| name.to_string_lossy().starts_with(start)) {
+                command.env_remove(name);
+            }
+        }
+        command.env("VAULT_ADDR", self.url()).env("no_proxy", "*").env("NO_PROXY", "*");
+        command.envs(self.token().map(|token| ("VAULT_TOKEN", token)));
+        if let Transport::Tls { ca, .. } = &self.transport {
+            command.env("VAULT_CACERT", ca);
+        }
+        command
+    }
+
+    #[track_caller]
+    pub fn get(&self, path: &str) -> Reply {
+        self.send("GET", path, b"")
+    }
+
+    #[track_caller]
+    pub fn list(&self, path: &str) -> Reply {
+        self.send("LIST", path, b"")
+    }
+
+    #[track_caller]
+    pub fn delete(&self, path: &str) -> Reply {
+        self.send("DELETE", path, b"")
+    }
+
+    #[track_caller]
+    pub fn post(&self, path: &str, body: &Value) -> Reply {
+        self.send("POST", path, body.to_string().as_bytes())
+    }
+
+    #[track_caller]
+    pub fn patch(&self, path: &str, body: &Value) -> Reply {
+        let client = self.with_header("Content-Type", "application/merge-patch+json");
+        client.send("PATCH", path, body.to_string().as_bytes())
+    }
+
+    /// Sends one request on a new connection.
+    #[track_caller]
+    pub fn send(&self, method: &str, path: &str, body: &[u8]) -> Reply {
+        let Some(reply) = self.try_send(method, path, body) else {
+            panic!("no response to {method} {path}");
+        };
+        reply
+    }
+
+    /// Like `send`, but returns `None` if there is no response.
+    pub fn try_send(&self, method: &str, path: &str, body: &[u8]) -> Option<Reply> {
+        self.connect()?.send(method, path, body)
+    }
+
+    pub fn connect(&self) -> Option<Connection> {
+        let stream: Box<dyn Stream> = match &self.transport {
+            Transport::Tls { addr, config, .. } => {
+                let name = addr.split(':').next()?.to_owned().try_into().unwrap();
+                let tls = ClientConnection::new(Arc::clone(config), name).unwrap();
+                Box::new(StreamOwned::new(tls, tcp(addr)?))
+            }
+            Transport::Plain(addr) => Box::new(tcp(addr)?),
+            Transport::Socket(path) => {
+                let socket = UnixStream::connect(path).ok()?;
+                socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+                Box::new(socket)
+            }
+        };
+        Some(Connection { stream: BufReader::new(stream), client: self.clone() })
+    }
+}
+
+impl Connection {
+    /// Sends a request. Returns `None` if the server closes the connection without a response.
+    pub fn send(&mut self, method: &str, path: &str, body: &[u8]) -> Option<Reply> {
+        let host = match &self.client.transport {
+            Transport::Tls { addr, .. } | Transport::Plain(addr) => addr,
+            Transport::Socket(_) => "localhost",
+        };
+        let mut head = format!("{method} /v1/{path} HTTP/1.1\r\nHost: {host}\r\n");
+        for (name, value) in &self.client.headers {
+            head += &format!("{name}: {value}\r\n");
+        }
+        head += &format!("Content-Length: {}\r\n\r\n", body.len());
+        // The server may refuse the request before it has read the whole body.
+        self.stream.get_mut().write_all(&[head.as_bytes(), body].concat()).ok();
+        self.receive(method != "HEAD")
+    }
+
+    fn receive(&mut self, has_body: bool) -> Option<Reply> {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head += &self.line()?;
+        }
+        let status = head.split(' ').nth(1)?.parse().ok()?;
+        let mut reply = Reply { status, body: Vec::new(), json: Value::Null, head };
+        if has_body {
+            reply.body = match reply.header("transfer-encoding") {
+                Some(_) => self.chunks()?,
+                None => self.bytes(reply.header("content-length").unwrap_or("0").parse().ok()?)?,
+            };
+            reply.json = serde_json::from_slice(&reply.body).unwrap_or_default();
+        }
+        Some(reply)
+    }
+
+    fn chunks(&mut self) -> Option<Vec<u8>> {
+        let mut body = Vec::new();
+        loop {
+            let length = usize::from_str_radix(self.line()?.trim(), 16).ok()?;
+            body.extend(self.bytes(length)?);
+            self.line()?;
+            if length == 0 {
+                return Some(body);
+            }
+        }
+    }
+
+    fn line(&mut self) -> Option<String> {
+        let mut line = String::new();
+        (self.stream.read_line(&mut line).ok()? > 0).then_some(line)
+    }
+
+    fn bytes(&mut self, length: usize) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.stream.read_exact(&mut bytes).ok().map(|()| bytes)
+    }
+}
+
+impl Reply {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
+        headers.find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    }
+
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    /// Asserts the status, and returns the parsed body.
+    #[track_caller]
+    pub fn expect(&self, status: u16) -> Value {
+        assert_eq!(self.status, status, "{self:?}");
+        self.json.clone()
+    }
+
+    /// Asserts status 200, and returns the envelope's `data`.
+    #[track_caller]
+    pub fn data(&self) -> Value {
+        self.expect(200)["data"].take()
+    }
+
+    /// Asserts the status, and that the first error contains `text`.
+    #[track_caller]
+    pub fn refused(&self, status: u16, text: &str) {
+        let body = self.expect(status);
+        let error = body["errors"][0].as_str().unwrap_or_default();
+        assert!(error.contains(text), "expected {text:?}: {self:?}");
+    }
+}
+
+impl std::fmt::Debug for Reply {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} {}", self.status, self.text())
+    }
+}
+
+fn tcp(addr: &str) -> Option<TcpStream> {
+    let socket = TcpStream::connect(addr).ok()?;
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).ok()?;
+    Some(socket)
+}
