@@ -424,4 +424,7 @@ pub struct TaskValue {
     pub is_template: bool,
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
+    /// The digest of a field's name, if the value is only that field.
+    #[prost(uint64, optional, tag = "220")]
+    pub field: ::core::option::Option<u64>,
 }

@@ -123,6 +123,9 @@ pub struct Grant {
     /// An optional environment variable that also receives the value.
     #[prost(string, tag = "10")]
     pub variable: ::prost::alloc::string::String,
+    /// The field of a JSON object to deliver, or empty for the whole value.
+    #[prost(string, tag = "220")]
+    pub field: ::prost::alloc::string::String,
 }
 /// A certificate that tasks receive in /run/secrets/TARGET.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2540,6 +2540,9 @@ pub struct InUse {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if a change was rejected because it would break the services' files.
+    #[prost(string, optional, tag = "220")]
+    pub why: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRefusal {

@@ -3097,6 +3097,10 @@ pub struct RotateValuesRequest {
     /// Skips values that are identical to the current version.
     #[prost(bool, tag = "6")]
     pub only_changed: bool,
+    /// Applies the value, which must be the only one and an object, to the current version as a JSON
+    /// merge patch (RFC 7386).
+    #[prost(bool, tag = "220")]
+    pub merge: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateValuesResponse {

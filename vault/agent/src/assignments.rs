@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
+use coffer_core::secret::fields::FieldDigest;
 use coffer_core::service::assignment::{Assignment, Facts, ValueKey};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::volume::VolumeReport;
@@ -113,8 +114,10 @@ fn value_from(
 ) -> Result<(ValueKey, Option<Value>), Status> {
     let (object, version) = value.id.split_once(".v").ok_or_else(parse_error)?;
     let object = ObjectId::parse(object).map_err(|_| parse_error())?;
+    let (version, field) = version.split_once(".f").map_or((version, None), |(a, b)| (a, Some(b)));
+    let field = field.map(str::parse).transpose().map_err(|_| parse_error())?.map(FieldDigest);
     let version = version.parse().map_err(|_| parse_error())?;
-    let key = ValueKey { class, object, version };
+    let key = ValueKey { class, object, version, field };
     if !is_there {
         return Ok((key, None));
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
+use coffer_core::secret::fields::FieldDigest;
 use coffer_core::service::assignment::{Facts, ValueKey};
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::WorkBudget;
@@ -145,6 +146,7 @@ impl SavedTaskRecord {
             class: u32::from(!key.class.is_secret()),
             object: key.object.to_string(),
             version: key.version,
+            field: key.field.map(|field| field.0),
             created_at: value.created_at.nanos(),
             is_template: value.is_template,
             bytes: u64::try_from(value.content.expose().len()).unwrap_or(u64::MAX),
@@ -301,7 +303,8 @@ fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Valu
     let created_at = Timestamp::from_nanos(value.created_at);
     let content = Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes));
     let content = Arc::new(content.map_err(io::Error::other)?);
-    Ok((ValueKey { class, object, version }, Value { created_at, is_template, content }))
+    let key = ValueKey { class, object, version, field: value.field.map(FieldDigest) };
+    Ok((key, Value { created_at, is_template, content }))
 }
 
 fn key(id: TaskId) -> String {
@@ -385,7 +388,8 @@ mod tests {
     fn record_round_trips_and_truncation_is_rejected() {
         let content = Arc::new(Guarded::filled(3, |room| room.copy_from_slice(b"abc")).unwrap());
         let object = ObjectId::from_entropy([1; 17]);
-        let key = ValueKey { class: Class::Config, object, version: 2 };
+        let key =
+            ValueKey { class: Class::Config, object, version: 2, field: Some(FieldDigest(7)) };
         let value = Value { created_at: Timestamp::from_nanos(5), is_template: true, content };
         let grant = Grant::for_registry(object.as_str(), "a").unwrap();
         let file = FileVersions { grant, wanted: Some(2), shown: Some(2), former: Some(1) };

@@ -57,7 +57,7 @@ use run::{Order, TaskOrigin};
 pub use takeover::{InheritedTasks, TakeoverError, inherit};
 use templates::TemplateNode;
 pub(crate) use work::Work;
-pub use work::{Value, Values};
+pub use work::{Value, ValueReader, Values};
 
 /// The settings and resources for running tasks on this node.
 pub struct AgentSetup {

@@ -184,6 +184,7 @@ mod tests {
             mode: 0o444,
             purpose: Purpose::File,
             variable: None,
+            field: None,
         };
         let grants = vec![
             grant(Class::Secret, "pw"),

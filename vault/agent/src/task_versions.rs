@@ -45,9 +45,7 @@ pub(super) struct FileVersions {
 impl FileVersions {
     /// Returns the value key for the given version, or `None` if the grant is not a file.
     pub(super) fn key(&self, version: Option<u32>) -> Option<ValueKey> {
-        let Grant { class, object, .. } = self.grant;
-        let version = version.filter(|_| self.grant.is_file())?;
-        Some(ValueKey { class, object, version })
+        version.filter(|_| self.grant.is_file()).map(|version| self.grant.key(version))
     }
 }
 
@@ -89,17 +87,17 @@ impl TaskVersions {
 
     /// Returns the total size of the wanted values, counting each version once.
     pub(super) fn wanted_bytes(&self, values: &Values) -> usize {
-        let keys: BTreeSet<_> =
-            self.files.iter().filter_map(|file| file.key(file.wanted)).collect();
-        keys.into_iter().map(|key| values.length(key)).sum()
+        values.length(self.files.iter().filter_map(|file| file.key(file.wanted)).collect())
     }
 
     /// Decrypts the wanted values that have not been decrypted yet.
     pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
-        for file in &self.files {
-            let key = file.key(file.wanted).filter(|key| !self.values.contains_key(key));
-            let Some(key) = key else { continue };
-            let value = values.get(key).map_err(|source| {
+        let wanted = self.files.iter().filter_map(|file| Some((file.key(file.wanted)?, file)));
+        let missing: BTreeMap<_, _> =
+            wanted.filter(|(key, _)| !self.values.contains_key(key)).collect();
+        let mut reader = values.reader();
+        for (key, file) in missing {
+            let value = reader.get(key).map_err(|source| {
                 let (class, name) = (key.class, file.grant.name.to_string());
                 RunError::Value { class, name, source }
             })?;

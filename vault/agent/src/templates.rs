@@ -213,6 +213,7 @@ mod tests {
             mode: 0o444,
             purpose: Purpose::File,
             variable: None,
+            field: None,
         }
     }
 

@@ -1,9 +1,11 @@
 //! This node's current assignments and the values they need. A manager reads them from its own
 //! state, and a worker receives them from the managers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::keys::seal::Plaintext;
+use coffer_core::secret::fields::{self, FieldDigest};
 use coffer_core::service::assignment::{Assignments, ValueKey};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
@@ -46,33 +48,68 @@ pub struct Value {
     pub content: Arc<Guarded>,
 }
 
-impl Values {
-    /// Returns a version's length without decrypting it, or 0 if it does not exist.
-    pub(super) fn length(&self, key: ValueKey) -> usize {
-        let length = match self {
-            Self::Opened(values) => values.get(&key).map(|value| value.content.len()),
-            Self::Sealed(manager) => manager.consensus().with_state(|state| {
-                let object = state.of_class(key.class).get(key.object)?;
-                Some(object.version(key.version)?.sealed.value_len())
-            }),
-        };
-        length.unwrap_or(0)
-    }
+/// A reader of values that decrypts an object only once for consecutive keys of its fields.
+pub struct ValueReader<'a> {
+    values: &'a Values,
+    /// The key of the object that `fields` belong to.
+    object: Option<ValueKey>,
+    fields: BTreeMap<FieldDigest, Plaintext>,
+}
 
-    /// Returns a version's value, or `None` if it does not exist.
-    pub fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
-        let ValueKey { class, object, version } = key;
+impl Values {
+    /// Returns an upper bound on the total length of these values, without decrypting them.
+    pub(super) fn length(&self, keys: BTreeSet<ValueKey>) -> usize {
         match self {
-            Self::Opened(values) => Ok(values.get(&key).cloned()),
+            Self::Opened(values) => {
+                keys.iter().filter_map(|key| Some(values.get(key)?.content.len())).sum()
+            }
             Self::Sealed(manager) => {
-                let view = manager.consensus().view();
-                let Some(of) = view.state.of_class(class).get(object) else { return Ok(None) };
-                let Some(found) = of.version(version) else { return Ok(None) };
-                let is_template = of.is_template;
-                let content = Arc::new(manager.open_version(class, object, found)?);
-                Ok(Some(Value { created_at: found.created_at, is_template, content }))
+                // All fields of an object together are no longer than the object.
+                let mut keys = Vec::from_iter(keys);
+                keys.dedup_by_key(|key| (key.object, key.version, key.field.is_some()));
+                let state = manager.consensus().view().state;
+                let length = |key: ValueKey| {
+                    let object = state.of_class(key.class).get(key.object)?;
+                    Some(object.version(key.version)?.sealed.value_len())
+                };
+                keys.into_iter().filter_map(length).sum()
             }
         }
+    }
+
+    /// Returns a single value, or `None` if it does not exist.
+    pub fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
+        self.reader().get(key)
+    }
+
+    pub fn reader(&self) -> ValueReader<'_> {
+        ValueReader { values: self, object: None, fields: BTreeMap::new() }
+    }
+}
+
+impl ValueReader<'_> {
+    /// Returns a value, or `None` if its version or field does not exist.
+    pub fn get(&mut self, key: ValueKey) -> Result<Option<Value>, ValueError> {
+        let manager = match self.values {
+            Values::Opened(values) => return Ok(values.get(&key).cloned()),
+            Values::Sealed(manager) => manager,
+        };
+        let view = manager.consensus().view();
+        let Some(of) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
+        let Some(found) = of.version(key.version) else { return Ok(None) };
+        let open = || manager.open_version(key.class, key.object, found);
+        let (created_at, is_template) = (found.created_at, of.is_template);
+        let value = |content| Value { created_at, is_template, content: Arc::new(content) };
+        let Some(field) = key.field else { return Ok(Some(value(open()?))) };
+        let object = Some(ValueKey { field: None, ..key });
+        if self.object != object {
+            // A value that is not an object has no fields.
+            let fields = fields::split(open()?.expose()).unwrap_or_default().into_iter();
+            let fields = fields.map(|(name, value)| (FieldDigest::of(key.object, &name), value));
+            (self.object, self.fields) = (object, fields.collect());
+        }
+        let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
+        Ok(Some(value(Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes))?)))
     }
 }
 

@@ -56,6 +56,7 @@ pub fn code_of(refusal: &Refusal) -> Code {
         | Refusal::AmbiguousNode { .. }
         | Refusal::NoLabel { .. }
         | Refusal::KeyTaken
+        | Refusal::BreaksGrants { .. }
         | Refusal::InUse { .. }
         | Refusal::NamedTwice { .. }
         | Refusal::GrantedConfigsMissing { .. }

@@ -59,6 +59,7 @@ mod members;
 mod needs;
 mod nodes;
 mod policy_file;
+mod protect;
 mod read;
 mod recover;
 mod restore;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::name::{ServiceName, VariableName};
+use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionLabel, VersionRef};
 use coffer_core::service::{
     Cause, Delivery, FailureAction, Follow, Grant, Health, Hostname, Mode, Order, PERMILLE,
@@ -229,6 +230,7 @@ fn grant(grant: &Grant) -> Value {
         (&format!("{class}ID"), grant.object.to_string().into()),
         (&format!("{class}Name"), grant.name.as_str().into()),
         (&format!("{class}Version"), version.into()),
+        (&format!("{class}Field"), grant.field.as_ref().map(FieldName::as_str).into()),
         (&format!("{class}Env"), grant.variable.as_ref().map(VariableName::as_str).into()),
     ])
 }
@@ -463,9 +465,9 @@ fn read_grant(
     before: &[&Grant],
 ) -> Result<Grant, RequestJsonError> {
     let of = if class.is_secret() { "Secret" } else { "Config" };
-    let [id, name, version, env] =
-        ["ID", "Name", "Version", "Env"].map(|part| format!("{of}{part}"));
-    given.only(&["File", &id, &name, &version, &env])?;
+    let [id, name, version, env, field] =
+        ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{of}{part}"));
+    given.only(&["File", &id, &name, &version, &env, &field])?;
     let (file, version) = (given.object("File")?, given.text(&version)?);
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
     let (target, uid, gid) = (file.text("Name")?, file.text("UID")?, file.text("GID")?);
@@ -477,7 +479,10 @@ fn read_grant(
         version: &version,
     };
     let grant = Grant::parse(class, (&given.text(&id)?, &given.text(&name)?), file).map_err(bad)?;
-    let grant = Grant { variable: parsed(given, &env, VariableName::parse)?, ..grant };
+    // A client that changes only a file's owner or mode must not widen it to the whole object.
+    let file = before.iter().find(|one| one.object == grant.object && one.target == grant.target);
+    let field = parsed(given, &field, FieldName::parse)?.or_else(|| file?.field.clone());
+    let grant = Grant { variable: parsed(given, &env, VariableName::parse)?, field, ..grant };
     let is_same = |known: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
         let (uid, gid, known) = (owner(known.uid), owner(known.gid), known.clone());

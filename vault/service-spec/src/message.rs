@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
+use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::{
     Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
@@ -177,6 +178,7 @@ pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
         version: grant.version.to_string(),
         is_for_registry: grant.purpose == Purpose::Registry,
         variable: grant.variable.as_ref().map_or_else(String::new, ToString::to_string),
+        field: grant.field.as_ref().map_or_else(String::new, ToString::to_string),
     }
 }
 
@@ -193,6 +195,7 @@ pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
         mode: grant.mode,
         purpose: if grant.is_for_registry { Purpose::Registry } else { Purpose::File },
         variable: variable.map(|name| VariableName::parse(&name)).transpose()?,
+        field: (!grant.field.is_empty()).then(|| FieldName::parse(&grant.field)).transpose()?,
     })
 }
 

@@ -4,6 +4,7 @@ use coffer_core::id::IdError;
 use coffer_core::labels::LabelsError;
 use coffer_core::name::{NameError, TargetError, VariableNameError};
 use coffer_core::secret::VersionLabelError;
+use coffer_core::secret::fields::FieldsError;
 use coffer_core::service::{
     CertificateGrantError, ImageError, PlacementError, TaskSpecError, Word,
 };
@@ -18,6 +19,8 @@ pub enum MessageError {
     Range { field: &'static str },
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),
+    #[error(transparent)]
+    Field(#[from] FieldsError),
     #[error(transparent)]
     Network(#[from] coffer_core::service::NetworkError),
     #[error(transparent)]

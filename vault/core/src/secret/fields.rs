@@ -1,7 +1,7 @@
 //! Values that are JSON objects: parsing, selecting a field and merging.
 //!
 //! Field values are handled as slices of the original text, so numbers keep their exact digits.
-//! Errors never quote a value.
+//! Errors never quote a value. The parser's own buffers are wiped by the programs' allocator.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,13 +11,13 @@ use data_encoding::BASE64;
 use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
-use crate::keys::seal::Plaintext;
+use crate::keys::seal::{Plaintext, ValueSizeError};
 
 mod form;
 #[cfg(test)]
 mod tests;
 
-pub use form::Form;
+pub use form::{FieldDigest, Form};
 
 /// The maximum number of fields in an object. The state holds a digest of each name.
 pub const FIELDS_MAX: usize = 1_000;
@@ -55,6 +55,10 @@ pub enum FieldsError {
     TooManyFields,
     #[error("the value has no field \"{0}\"")]
     Missing(FieldName),
+    #[error("the value is raw bytes and has no fields: store a JSON object with --json first")]
+    Raw,
+    #[error(transparent)]
+    Size(#[from] ValueSizeError),
 }
 
 /// The JSON text of each field. If a name is repeated, the last value wins, as in Vault.
@@ -118,6 +122,19 @@ pub fn merge(object: &Plaintext, patch: &Plaintext) -> Result<Plaintext, FieldsE
     // Parsing the patch first bounds the recursion.
     let patch = parse_object(patch.expose())?;
     parse_object(merge_level(object.expose(), patch.expose())?.expose())
+}
+
+/// Builds a merge patch that sets one field to a string, if given, and removes others.
+pub fn patch_of(set: Option<(&FieldName, &str)>, removed: &[FieldName]) -> Plaintext {
+    let set = set.map(|(name, text)| (name.as_str(), quote(text)));
+    let removed = removed.iter().map(|name| (name.as_str(), b"null".as_slice()));
+    object_of(removed.chain(set.iter().map(|(name, json)| (*name, json.as_slice()))))
+}
+
+/// Formats an object for editing, with one field per line.
+pub fn pretty(object: &[u8]) -> Result<Plaintext, FieldsError> {
+    let text = serde_json::to_vec_pretty(&members(object)?);
+    Ok(Plaintext::new(text.expect("names and JSON text can be written as JSON")))
 }
 
 /// Presents raw bytes as `{"value": …}`, or as `{"value_base64": …}` if they are not UTF-8.

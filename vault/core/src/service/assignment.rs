@@ -6,16 +6,29 @@ use std::sync::Arc;
 
 use crate::id::{ObjectId, TaskId};
 use crate::secret::Class;
+use crate::secret::fields::FieldDigest;
 pub use crate::service::task::Facts;
 use crate::service::task::TaskState;
 use crate::service::{Grant, TaskSpec};
 
-/// One version of a secret or config.
+/// One version of a secret or config, or one field of that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueKey {
     pub class: Class,
     pub object: ObjectId,
     pub version: u32,
+    pub field: Option<FieldDigest>,
+}
+
+impl Grant {
+    /// Returns the key of the value that this grant delivers at a version.
+    pub fn key(&self, version: u32) -> ValueKey {
+        ValueKey { class: self.class, object: self.object, version, field: self.field_digest() }
+    }
+
+    pub fn field_digest(&self) -> Option<FieldDigest> {
+        self.field.as_ref().map(|field| FieldDigest::of(self.object, field.as_str()))
+    }
 }
 
 /// A task as it is sent to its node.
@@ -58,10 +71,9 @@ impl Assignment {
 
     fn granted(&self) -> impl Iterator<Item = (&Grant, ValueKey)> {
         let grants = self.spec.iter().flat_map(|spec| &spec.grants);
-        grants.zip(&self.versions).filter_map(|(grant, version)| {
-            let (class, object) = (grant.class, grant.object);
-            Some((grant, ValueKey { class, object, version: (*version)? }))
-        })
+        grants
+            .zip(&self.versions)
+            .filter_map(|(grant, version)| Some((grant, grant.key((*version)?))))
     }
 
     /// Returns whether this assignment tells the node nothing new compared with `before`. Ignores

@@ -13,6 +13,7 @@ use crate::limits::{
     HOSTNAME_BYTES_MAX, HOSTNAME_TEMPLATE_BYTES_MAX, STOP_GRACE_NS, WORKDIR_BYTES_MAX,
 };
 use crate::name::{NameError, SecretName, Target, TargetError, VariableName};
+use crate::secret::fields::FieldName;
 use crate::secret::{Class, VersionLabel, VersionLabelError, VersionRef};
 use crate::template::Template;
 
@@ -33,13 +34,16 @@ pub struct Grant {
     pub purpose: Purpose,
     /// An environment variable through which the command also receives the value.
     pub variable: Option<VariableName>,
+    /// The field of a JSON object to deliver instead of the whole value.
+    pub field: Option<FieldName>,
 }
 
 impl Grant {
     /// Estimates the grant's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let variable = self.variable.as_ref().map_or("", VariableName::as_str);
-        let texts = [self.name.as_str(), self.target.as_str(), variable].map(str::len);
+        let field = self.field.as_ref().map_or("", FieldName::as_str);
+        let texts = [self.name.as_str(), self.target.as_str(), variable, field].map(str::len);
         let bytes = texts.into_iter().fold(size_of::<Self>(), usize::saturating_add);
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
@@ -121,6 +125,7 @@ impl Grant {
             mode: file.mode & MODE_MAX,
             purpose: Purpose::File,
             variable: None,
+            field: None,
         })
     }
 

@@ -56,6 +56,7 @@ pub(crate) fn grant(object: ObjectId, name: &str, target: &str) -> Grant {
         mode: 0o444,
         purpose: Purpose::File,
         variable: None,
+        field: None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Stamp, State};
 use crate::access::{Rights, SubjectName, Verb};
 use crate::id::ObjectId;
-use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision};
+use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::{Class, VersionLabel, Versioned};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
@@ -88,6 +88,17 @@ impl State {
     /// an operator has already ended one of them.
     pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
         let Decision { class, targets, failure } = decision;
+        // The canary's own version was checked when it started, but activating it also moves
+        // `previous`, which a grant may follow.
+        let breaks_grants = |(id, version): &(ObjectId, u32)| {
+            let Some(before) = self.of_class(class).get(*id) else { return false };
+            let mut after = Versioned::clone(before);
+            after.activate(*version);
+            self.protect_grants(class, before, &after).is_err()
+        };
+        let why = "activating it would break a service that follows the 'previous' label";
+        let broken = || Failure { service: String::new(), reason: why.to_owned() };
+        let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(broken));
         let end = |(id, version): (ObjectId, u32)| {
             let object =
                 self.of_class(class).get(id).filter(|one| one.canary_version() == Some(version))?;

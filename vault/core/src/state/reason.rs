@@ -13,6 +13,7 @@ pub fn of(refusal: &Refusal) -> &'static str {
         Refusal::AmbiguousNode { .. } => "ambiguous_node",
         Refusal::RootOnly { .. } => "root_only",
         Refusal::InUse { .. } => "in_use",
+        Refusal::BreaksGrants { .. } => "breaks_grants",
         Refusal::GrantedSecretsMissing { .. } => "granted_secrets_missing",
         Refusal::GrantedConfigsMissing { .. } => "granted_configs_missing",
         Refusal::OutOfSequence => "out_of_sequence",

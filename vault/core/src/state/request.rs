@@ -53,6 +53,7 @@ fn named(outcome: &Outcome) -> usize {
         Outcome::Refused(
             Refusal::GrantedSecretsMissing { names }
             | Refusal::GrantedConfigsMissing { names }
+            | Refusal::BreaksGrants { services: names, .. }
             | Refusal::InUse { services: names, .. },
         ) => names.len(),
         // Other outcomes refer to only a few objects.

@@ -24,7 +24,9 @@ impl Rights {
     /// Redacts the names of services that the caller may not see from a rejection.
     pub(super) fn redact(&self, mut refusal: Refusal) -> Refusal {
         let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
-        if let Refusal::InUse { services, .. } = &mut refusal {
+        if let Refusal::InUse { services, .. } | Refusal::BreaksGrants { services, .. } =
+            &mut refusal
+        {
             self.hide_services(services);
         }
         if let Refusal::VersionHeld { holders, .. } = &mut refusal {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::protect::refuse_object_template;
 use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
 use crate::id::ObjectId;
@@ -143,6 +144,7 @@ impl State {
             if values.table.get(object.id).is_some() || !taken.insert(object.id) {
                 return Err(Refusal::OutOfSequence);
             }
+            refuse_object_template(object.is_template, &object.form)?;
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
             #[cfg(debug_assertions)]
@@ -225,6 +227,7 @@ impl State {
         version: NewVersion,
     ) -> Result<Versioned, Refusal> {
         let NewVersion { number, sealed, form, activate, canary, label, .. } = version;
+        refuse_object_template(before.is_template, &form)?;
         let mut object = before.clone();
         object.versions.push(Version { number, created_at: stamp.at, sealed, form });
         object.next = number.saturating_add(1);
@@ -241,6 +244,7 @@ impl State {
             let (kind, name) = (class.into(), object.name);
             return Err(Refusal::TooManyLabels { kind, name });
         }
+        self.protect_grants(class, before, &object)?;
         object.record_moves(before, stamp.index);
         self.drop_old(&mut object);
         Ok(object)
@@ -268,6 +272,7 @@ impl State {
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
             object.activate(number);
+            self.protect_grants(class, values.get(id)?, &object)?;
             changed.push(object);
         }
         self.put(stamp, class, changed);
@@ -287,6 +292,7 @@ impl State {
             let mut object = Versioned::clone(values.get(id)?);
             let step = self.plan_rollback(class, &object)?;
             object.activate(step.to);
+            self.protect_grants(class, values.get(id)?, &object)?;
             #[cfg(debug_assertions)]
             if planted::on(Bug::VersionNumberReused) {
                 object.next = step.to.saturating_add(1);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::needs::on_certificates;
+use super::protect::require_servable;
 use super::{Stamp, State, no_version, not_found};
 use crate::access::{SubjectName, Verb};
 use crate::id::{ObjectId, ServiceId, TaskId};
@@ -12,8 +13,7 @@ use crate::name::Named;
 use crate::secret::{Class, Meta, VersionRef, Versioned};
 use crate::service::task::Task;
 use crate::service::{
-    Cause, CertificateGrant, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec,
-    TaskSpec, Update,
+    Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
 use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
 use crate::state::event::{EventAction, changes_of_service};
@@ -169,6 +169,7 @@ impl State {
             let Some(object) = self.granted_object(grant) else { continue };
             let version = object.resolve(&grant.version);
             let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
+            require_servable(grant, object)?;
             numbers.insert(at, version.number);
         }
         if spec.task.follow != Follow::Pinned {
@@ -363,15 +364,19 @@ impl State {
     }
 }
 
-/// Returns whether an update removed a secret and added none. A task must not be able to regain a
-/// removed secret simply by failing and triggering a rollback.
+/// Returns whether an update removed secrets or fields and added none. A task must not be able to
+/// regain them simply by failing and triggering a rollback.
 fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
-    let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
-        let secrets = spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object);
-        secrets.chain(spec.certificates.iter().map(CertificateGrant::digest)).collect()
+    let secrets = |spec: &TaskSpec| -> BTreeSet<_> {
+        let secrets = spec.grants.iter().filter(|one| one.class.is_secret());
+        let certificates = spec.certificates.iter().map(|one| (one.digest(), None));
+        secrets.map(|one| (one.object, one.field.clone())).chain(certificates).collect()
     };
-    let (before, after) = (secrets(before), secrets(after));
-    after.len() < before.len() && after.is_subset(&before)
+    let covers = |wide: &TaskSpec, narrow: &TaskSpec| {
+        let wide = secrets(wide);
+        secrets(narrow).difference(&wide).all(|(id, _)| wide.contains(&(*id, None)))
+    };
+    covers(before, after) && !covers(after, before)
 }
 
 fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &str) -> Service {

@@ -1,6 +1,8 @@
 //! Handles secret and config requests by sealing their values and turning each request into one
 //! command. Functions named after secrets also handle configs, depending on `class`.
 
+mod patch;
+
 use coffer_core::id::{ENTROPY_BYTES, ObjectId};
 use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
 use coffer_core::labels::Labels;

@@ -95,11 +95,10 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes })
         }
         Refusal::RootOnly { what } => StoredRefusal::RootOnly(what.clone()),
-        Refusal::InUse { kind, name, services } => StoredRefusal::InUse(stored::InUse {
-            kind: kind_to(*kind),
-            name: name.to_string(),
-            services: services.clone(),
-        }),
+        Refusal::InUse { kind, name, services } => in_use_to(*kind, name, services, None),
+        Refusal::BreaksGrants { kind, name, why, services } => {
+            in_use_to(*kind, name, services, Some(why.clone()))
+        }
         Refusal::GrantedSecretsMissing { names } => {
             StoredRefusal::GrantedSecretsMissing(stored::Names { names: names.clone() })
         }
@@ -141,6 +140,24 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::Access(refusal) => StoredRefusal::Access(access::refusal_to(refusal)),
     };
     stored::Refusal { refusal: Some(refusal) }
+}
+
+fn in_use_to(
+    kind: ObjectKind,
+    name: &SecretName,
+    services: &[String],
+    why: Option<String>,
+) -> StoredRefusal {
+    let (kind, name, services) = (kind_to(kind), name.to_string(), services.to_vec());
+    StoredRefusal::InUse(stored::InUse { kind, name, services, why })
+}
+
+fn in_use_from(used: stored::InUse) -> Result<Refusal, CodecError> {
+    let (kind, name) = (kind_from(used.kind)?, SecretName::parse(&used.name)?);
+    Ok(match used.why {
+        Some(why) => Refusal::BreaksGrants { kind, name, why, services: used.services },
+        None => Refusal::InUse { kind, name, services: used.services },
+    })
 }
 
 fn named_to(kind: ObjectKind, name: &SecretName) -> stored::VersionRefusal {
@@ -213,11 +230,7 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         },
         StoredRefusal::AmbiguousNode(one) => alike_from(one),
         StoredRefusal::RootOnly(what) => Refusal::RootOnly { what },
-        StoredRefusal::InUse(used) => Refusal::InUse {
-            kind: kind_from(used.kind)?,
-            name: name(&used.name)?,
-            services: used.services,
-        },
+        StoredRefusal::InUse(used) => in_use_from(used)?,
         StoredRefusal::GrantedSecretsMissing(missing) => {
             Refusal::GrantedSecretsMissing { names: missing.names }
         }

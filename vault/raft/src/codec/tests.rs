@@ -500,6 +500,7 @@ fn outcomes_round_trip() {
         Refusal::Ambiguous { kind: ObjectKind::Secret, reference: "r".into(), matches: 2 },
         Refusal::AmbiguousNode { reference: "r".into(), nodes: vec!["a".into(), "b".into()] },
         Refusal::RootOnly { what: "do this".into() },
+        Refusal::BreaksGrants { kind, name: name("n"), why: "w".into(), services: vec![] },
         Refusal::InUse { kind, name: name("n"), services: vec!["a".into(), "b".into()] },
         Refusal::OutOfSequence,
         Refusal::OldKey,

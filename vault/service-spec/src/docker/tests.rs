@@ -259,3 +259,14 @@ fn command_ignores_tty_and_log_driver_with_warning() {
         read.warnings
     );
 }
+
+// Covers case 5 in docs/attacks.md.
+#[test]
+fn changing_a_files_mode_keeps_its_field() {
+    let known = Grant { field: FieldName::parse("f").ok(), ..whole().task.grants[0].clone() };
+    let mut sent = grant(&known);
+    assert_eq!(sent.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
+    sent["File"]["Mode"] = 0o440.into();
+    let read = read_grant(JsonObject::of(&sent), Class::Secret, &[&known]).unwrap();
+    assert_eq!((read.mode, read.field), (0o440, known.field));
+}

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coffer_agent::image_credentials;
+use coffer_agent::{ValueReader, Values, image_credentials};
 use coffer_core::id::{NodeId, ObjectId, TaskId};
 use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
@@ -143,15 +143,7 @@ impl AssignmentStream {
         now: &Assignments,
     ) -> Result<(), Disconnected> {
         let (had, needed) = (self.values(before), self.values(now));
-        for key in needed.difference(&had) {
-            if self.engine.is_some() && templates::is_template(manager, *key) {
-                continue;
-            }
-            // If the value has since been removed, the task reports it as missing.
-            if let Some((value, bytes)) = open(manager, *key) {
-                self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
-            }
-        }
+        self.add_values(manager, &needed - &had).await?;
         for (id, task) in now {
             let task = match self.engine {
                 _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
@@ -178,6 +170,29 @@ impl AssignmentStream {
         }
         let is_said = self.part.is_empty() && !self.has_more;
         if is_said && self.is_begun { Ok(()) } else { self.send(false).await }
+    }
+
+    async fn add_values(
+        &mut self,
+        manager: &Arc<Manager>,
+        keys: BTreeSet<ValueKey>,
+    ) -> Result<(), Disconnected> {
+        let sealed = Values::Sealed(Arc::clone(manager));
+        let mut reader = sealed.reader();
+        for key in keys {
+            if self.engine.is_some() && templates::is_template(manager, key) {
+                continue;
+            }
+            // If the value has since been removed, the task reports it as missing.
+            if let Some((value, bytes)) = open(&mut reader, key) {
+                self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
+            }
+            if key.field.is_some() {
+                // Small fields of large objects take long to open without ever filling a message.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
     }
 
     /// Sends a task's rendered templates to an engine, and returns the task's description. If
@@ -265,22 +280,19 @@ fn value_item(class: Class, value: AssignedValue) -> Item {
     }
 }
 
-/// Decrypts a version for the node that needs it, and returns it with its length.
-fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
-    let view = manager.consensus().view();
-    let of = view.state.of_class(key.class).get(key.object)?;
-    let found = of.version(key.version)?;
-    let opened = manager.open_version(key.class, key.object, found);
-    let opened = opened.inspect_err(|error| {
+/// Decrypts a version or field for the node that needs it, and returns it with its length.
+fn open(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
+    let opened = reader.get(key).inspect_err(|error| {
         let (object, version) = (key.object, key.version);
         tracing::error!(%object, version, %error, "cannot decrypt a secret or config for a node's task");
     });
+    let found = opened.ok()??;
     // This buffer, and the transport's, are wiped when they are freed.
-    let data = opened.ok()?.expose().to_vec();
+    let data = found.content.expose().to_vec();
     let created_at = time_of(found.created_at.nanos());
     let bytes = data.len();
     let driver = || swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
-    let templating = of.is_template.then(driver);
+    let templating = found.is_template.then(driver);
     let value = AssignedValue {
         id: wire_id(key),
         meta: Some(swarmkit::Meta { created_at: Some(created_at) }),
@@ -291,15 +303,13 @@ fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
 
 /// Returns the registry credentials for an engine's task. If they are unavailable, the engine
 /// reports why the pull failed.
-fn registry(manager: &Manager, task: &Assignment) -> Option<String> {
+fn registry(manager: &Arc<Manager>, task: &Assignment) -> Option<String> {
     let key = task.registry()?;
     let image = task.spec.as_ref().and_then(|spec| spec.image.as_ref())?;
-    let view = manager.consensus().view();
-    let found = view.state.of_class(key.class).get(key.object)?.version(key.version)?;
-    let opened = manager.open_version(key.class, key.object, found);
+    let opened = Values::Sealed(Arc::clone(manager)).get(key).transpose()?;
     let opened = opened.map_err(|error| coffer_os::error_chain::chain(&error));
     let header = opened.and_then(|value| {
-        image_credentials::header(&image.reference, value.expose())
+        image_credentials::header(&image.reference, value.content.expose())
             .map_err(|error| error.to_string())
     });
     header.inspect_err(|error| tracing::error!(object = %key.object, error, "pulling an image without credentials")).ok()

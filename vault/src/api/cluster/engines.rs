@@ -81,11 +81,7 @@ fn describe(
 }
 
 fn reference(grant: &Grant, version: u32) -> swarmkit::ValueReference {
-    let key = coffer_core::service::assignment::ValueKey {
-        class: grant.class,
-        object: grant.object,
-        version,
-    };
+    let key = grant.key(version);
     let owner = |id: Option<u32>| id.unwrap_or(0).to_string();
     let file = swarmkit::FileTarget {
         name: grant.target.as_str().to_owned(),

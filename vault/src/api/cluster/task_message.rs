@@ -6,7 +6,8 @@ use coffer_proto::swarmkit;
 use coffer_service_spec::message::task_bytes;
 
 pub(in crate::api) fn wire_id(key: ValueKey) -> String {
-    format!("{}.v{}", key.object, key.version)
+    let field = key.field.map_or_else(String::new, |field| format!(".f{}", field.0));
+    format!("{}.v{}{field}", key.object, key.version)
 }
 
 pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {

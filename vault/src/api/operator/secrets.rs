@@ -14,7 +14,7 @@ use coffer_core::state::filter::Filters;
 use coffer_core::template;
 use coffer_manager::controllers::secret_drivers;
 use coffer_manager::{
-    Changed, GuessCharge, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
+    Changed, GuessCharge, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
 };
 use coffer_proto::v1;
 use tokio::task::yield_now;
@@ -279,10 +279,20 @@ pub(in crate::api) async fn rotate_secrets(
     let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
     let is_looked_at = *only_changed || versions.iter().any(has_driver);
     let seen = if is_looked_at { Some(daemon.view_for(&request).await?) } else { None };
-    let v1::RotateValuesRequest { mut versions, keep_pending, label, canary, only_changed, .. } =
-        request.into_inner();
+    let v1::RotateValuesRequest {
+        mut versions,
+        keep_pending,
+        label,
+        canary,
+        only_changed,
+        merge,
+        ..
+    } = request.into_inner();
     // Check the batch size before doing any per-version lookups.
     versions = bounded(versions)?;
+    if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
+        return Err(RequestError::Merge.into());
+    }
     if let Some((_, view, rights)) = &seen {
         for version in versions.iter_mut().filter(|version| has_driver(version)) {
             fetch_next(daemon, &view.state, rights, version).await?;
@@ -313,7 +323,7 @@ pub(in crate::api) async fn rotate_secrets(
         let mut compared = Vec::new();
         for (is_new, version) in places.iter_mut().zip(&versions) {
             let object = writable(&view.state, &rights, class, &version.reference)?;
-            *is_new = !manager.is_current(class, object, &version.value)?;
+            *is_new = is_change(&manager, class, object, version, merge)?;
             compared.push(object.id);
         }
         let mut are_new = places.iter();
@@ -327,13 +337,32 @@ pub(in crate::api) async fn rotate_secrets(
             ));
         }
     }
-    let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;
+    let changed = match versions.first().filter(|_| merge) {
+        Some(patch) => {
+            Box::pin(manager.patch_secret(context, class, patch, readers, label)).await?
+        }
+        None => manager.rotate_secrets(context, class, versions, readers, label).await?,
+    };
     guess.into_iter().for_each(GuessCharge::refund);
     let Changed { index, objects, numbers, .. } = changed;
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
     Ok(convert::response_for_objects(v1::RotateValuesResponse { numbers, index }, objects))
+}
+
+/// Returns whether a value or a merge patch would change the current version.
+fn is_change(
+    manager: &Manager,
+    class: Class,
+    object: &Versioned,
+    next: &NextVersion,
+    is_patch: bool,
+) -> Result<bool, Status> {
+    let patched = is_patch.then(|| manager.apply_patch(class, object, &next.value)).transpose()?;
+    let is_raw = object.current_version().is_some_and(|current| !current.form.is_object());
+    let value = patched.as_ref().unwrap_or(&next.value);
+    Ok(is_raw && next.is_object || !manager.is_current(class, object, value)?)
 }
 
 pub(in crate::api) async fn activate_versions(

@@ -20,6 +20,16 @@ type NameDigest = [u8; 8];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Form(Option<Arc<Digests>>);
 
+/// The digest of a field's name, which identifies the field within one secret or config.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FieldDigest(pub u64);
+
+impl FieldDigest {
+    pub fn of(id: ObjectId, name: &str) -> Self {
+        Self(u64::from_be_bytes(name_digest(id, name)))
+    }
+}
+
 /// Sorted digests. The extra indirection keeps `Form` one word long.
 #[derive(Debug, PartialEq, Eq)]
 struct Digests(Box<[NameDigest]>);

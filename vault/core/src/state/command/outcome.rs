@@ -66,6 +66,11 @@ pub enum Refusal {
     RootOnly { what: String },
     #[error("{kind} '{name}' is in use by the following {}: {}", services_word(.services), .services.join(", "))]
     InUse { kind: ObjectKind, name: SecretName, services: Vec<String> },
+    #[error(
+        "cannot change {kind} '{name}': {why}, which would break the following {}: {}. Change or remove the grants first",
+        services_word(.services), .services.join(", ")
+    )]
+    BreaksGrants { kind: ObjectKind, name: SecretName, why: String, services: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "secret not found" } else { "secrets not found" }, .names.join(", "))]
     GrantedSecretsMissing { names: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "config not found" } else { "configs not found" }, .names.join(", "))]

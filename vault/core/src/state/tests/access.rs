@@ -2,6 +2,7 @@
 //! other secret managers, and rights that could be used to escalate privileges.
 
 mod certificates;
+mod fields;
 mod files;
 mod logins;
 mod programs;
@@ -435,7 +436,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
     world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
     let (id, number) = (id_of("shop-conf"), 2);
     let version = NewVersion {
-        form: crate::secret::fields::Form::default(),
+        form: Form::default(),
         id,
         number,
         sealed: sealed(),

@@ -134,7 +134,7 @@ fn node_is_sent_only_its_own_tasks_and_values() {
     let node = state.tasks().get(task).unwrap().node;
     assert_eq!(state.assignments(other), BTreeMap::new());
     let sent = state.assignments(node);
-    let needed = ValueKey { class: Class::Secret, object: id(5), version: 1 };
+    let needed = ValueKey { class: Class::Secret, object: id(5), version: 1, field: None };
     assert_eq!(assignment::values(&sent), BTreeSet::from([needed]));
     state.run(4, at(40, running(task)));
     let now = state.assignments(node);

@@ -4,7 +4,7 @@
 //! configs become plain values specific to the task, and strings are escaped so that the engine's
 //! own template pass leaves them unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coffer_agent::templates::{GrantedValue, Recipient, RenderError, Renderer, TemplateNode};
@@ -113,11 +113,9 @@ fn open(
     keys: impl Iterator<Item = ValueKey>,
 ) -> Result<BTreeMap<ValueKey, Value>, String> {
     let (sealed, mut values) = (Values::Sealed(Arc::clone(manager)), BTreeMap::new());
-    for key in keys {
-        if !values.contains_key(&key) {
-            values
-                .extend(sealed.get(key).map_err(|error| chain(&error))?.map(|value| (key, value)));
-        }
+    let mut reader = sealed.reader();
+    for key in keys.collect::<BTreeSet<_>>() {
+        values.extend(reader.get(key).map_err(|error| chain(&error))?.map(|value| (key, value)));
     }
     Ok(values)
 }
@@ -130,7 +128,7 @@ fn fill_values(
 ) -> Result<RenderedValues, RenderError> {
     let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
     let parts = grants.filter_map(|(position, (grant, version))| {
-        let key = ValueKey { class: grant.class, object: grant.object, version: (*version)? };
+        let key = grant.key((*version)?);
         let value = values.get(&key).filter(|_| grant.is_file())?;
         Some(GrantedValue { position, grant, version: key.version, value })
     });

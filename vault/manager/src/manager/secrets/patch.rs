@@ -1,0 +1,74 @@
+//! Changes some fields of a JSON object. The other fields never leave the manager, so the caller
+//! needs only the right to write.
+
+use coffer_core::access::{RequiredRight, Verb};
+use coffer_core::id::RequestId;
+use coffer_core::keys::seal::Plaintext;
+use coffer_core::secret::fields::{self, FieldsError};
+use coffer_core::secret::{Class, VersionLabel, VersionRef, Versioned};
+use coffer_core::state::command::Refusal;
+
+use super::{NextVersion, Readers};
+use crate::manager::{AccessError, CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS};
+
+impl Manager {
+    /// Adds a version by applying a merge patch to the current one. If another change comes first,
+    /// the patch is applied again on top of it.
+    pub async fn patch_secret(
+        &self,
+        mut context: RequestContext,
+        class: Class,
+        patch: &NextVersion,
+        readers: Readers,
+        label: Option<VersionLabel>,
+    ) -> Result<Changed, AccessError> {
+        for _ in 0..SEAL_ATTEMPTS {
+            let state = self.read().await?.state;
+            let rights = self.rights(&state, &context);
+            let object =
+                rights.find_value(&state, class, &patch.reference).map_err(CallError::from)?;
+            let need = RequiredRight::new(Verb::Write, class, object.name.shared());
+            rights.require(&need).map_err(|denied| CallError::Refused(denied.into()))?;
+            let index = object.meta.version_index;
+            let next = NextVersion {
+                reference: object.id.to_string(),
+                value: self.apply_patch(class, object, &patch.value)?,
+                is_object: true,
+                expected: Some(patch.expected.unwrap_or(index)),
+            };
+            match self
+                .rotate_secrets(context.clone(), class, vec![next], readers, label.clone())
+                .await
+            {
+                Err(CallError::Refused(Refusal::OutOfSequence)) if patch.expected.is_none() => {}
+                other => return Ok(other?),
+            }
+            // The conflict is remembered under the request's ID, so the next attempt needs another.
+            // A client's retry derives the same IDs, and finds the outcome of the last one.
+            let next_id = |id: RequestId| u128::from_le_bytes(id.0).wrapping_add(1).to_le_bytes();
+            context.request = context.request.map(next_id).map(RequestId);
+        }
+        Err(CallError::from(Refusal::NumberTaken).into())
+    }
+
+    /// Returns an object's current value with a merge patch applied. It does not check rights.
+    pub fn apply_patch(
+        &self,
+        class: Class,
+        object: &Versioned,
+        patch: &Plaintext,
+    ) -> Result<Plaintext, AccessError> {
+        let Some(current) = object.current_version() else {
+            let (name, version) = (object.name.clone(), VersionRef::Label(VersionLabel::current()));
+            let refusal = Refusal::NoVersion { kind: class.into(), name, version };
+            return Err(CallError::from(refusal).into());
+        };
+        if !current.form.is_object() {
+            return Err(CallError::from(FieldsError::Raw).into());
+        }
+        let before =
+            Plaintext::new(self.open_version(class, object.id, current)?.expose().to_vec());
+        let merged = fields::merge(&before, patch).and_then(|merged| Ok(merged.checked(class)?));
+        Ok(merged.map_err(CallError::from)?)
+    }
+}
