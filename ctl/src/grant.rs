@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 use std::num::IntErrorKind;
 
-use coffer_core::name::{VariableName, VariableNameError};
+use coffer_core::name::{Target, VariableName, VariableNameError};
 use coffer_core::secret::Class;
+use coffer_core::secret::fields::{FieldName, FieldsError};
 use coffer_core::service::{self, Grant, RawFileOptions};
 
 /// A parsed `--secret` or `--config` value.
@@ -23,6 +24,7 @@ pub(crate) struct GrantRequest {
     pub(crate) version: String,
     /// An environment variable that also receives the value.
     pub(crate) variable: Option<VariableName>,
+    pub(crate) field: Option<FieldName>,
 }
 
 impl GrantRequest {
@@ -34,7 +36,8 @@ impl GrantRequest {
     ) -> Result<Grant, service::GrantError> {
         let Self { target, uid, gid, mode, version, variable, .. } = self;
         let file = RawFileOptions { target, uid, gid, mode: *mode, version };
-        Ok(Grant { variable: variable.clone(), ..Grant::parse(class, object, file)? })
+        let (variable, field) = (variable.clone(), self.field.clone());
+        Ok(Grant { variable, field, ..Grant::parse(class, object, file)? })
     }
 }
 
@@ -53,6 +56,10 @@ pub(crate) enum GrantError {
     ModeSyntax(String),
     #[error("invalid mode specified: strconv.ParseUint: parsing \"{0}\": value out of range")]
     ModeRange(String),
+    #[error(transparent)]
+    Field(#[from] FieldsError),
+    #[error("the field \"{0}\" cannot be used as a file name: set a target")]
+    FieldAsTarget(FieldName),
     #[error(transparent)]
     Variable(#[from] VariableNameError),
     #[error("volumes cannot set environment variables: remove env={0}")]
@@ -94,6 +101,7 @@ fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
         mode: MODE_DEFAULT,
         version: String::new(),
         variable: None,
+        field: None,
     };
     if text.contains(['=', ',']) {
         text.split(',').try_for_each(|field| read_field(class, &mut request, field))?;
@@ -108,6 +116,9 @@ fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
     }
     if request.source.is_empty() {
         return Err(GrantError::SourceMissing);
+    }
+    if let Some(field) = request.field.as_ref().filter(|_| request.target.is_empty()) {
+        request.target = target_of(field)?;
     }
     if request.target.is_empty() {
         request.target.clone_from(&request.source);
@@ -125,10 +136,22 @@ fn read_field(class: Class, request: &mut GrantRequest, field: &str) -> Result<(
         "uid" => value.clone_into(&mut request.uid),
         "gid" => value.clone_into(&mut request.gid),
         "mode" => request.mode = parse_mode(value)?,
+        "field" => request.field = Some(FieldName::parse(value)?),
         "env" if class.is_secret() => request.variable = Some(VariableName::parse(value)?),
         _ => return Err(GrantError::UnknownField(class, key)),
     }
     Ok(())
+}
+
+/// Returns the default target for a field, which is its name.
+pub(crate) fn target_of(field: &FieldName) -> Result<String, GrantError> {
+    let is_file_name = !field.as_str().contains('/') && Target::parse(field.as_str()).is_ok();
+    if is_file_name { Ok(field.to_string()) } else { Err(GrantError::FieldAsTarget(field.clone())) }
+}
+
+/// Splits `NAME,field=FIELD` into its parts. The field is optional.
+pub(crate) fn split_field(text: &str) -> (&str, Option<&str>) {
+    text.split_once(",field=").map_or((text, None), |(name, field)| (name, Some(field)))
 }
 
 /// Parses a file mode. As in Swarm, the prefix selects the base: `0440` is octal, and `440` is
@@ -168,7 +191,7 @@ mod tests {
     fn request(source: &str, target: &str, mode: u32) -> GrantRequest {
         let [source, target, own] = [source, target, ""].map(str::to_owned);
         let (uid, gid, version, variable) = (own.clone(), own, String::new(), None);
-        GrantRequest { source, target, uid, gid, mode, version, variable }
+        GrantRequest { source, target, uid, gid, mode, version, variable, field: None }
     }
 
     #[test]

@@ -37,7 +37,13 @@ mod tls;
 
 use std::process::ExitCode;
 
+use coffer_memory::WipingAllocator;
+
 use crate::exit::Failure;
+
+/// Wipes the copies of field values that the JSON parser makes.
+#[global_allocator]
+static ALLOCATOR: WipingAllocator = WipingAllocator;
 
 fn main() -> ExitCode {
     let (command, choice) = match args::parse(std::env::args_os()) {

@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use coffer_core::keys::seal;
 use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
@@ -148,6 +149,12 @@ impl Plaintext {
     /// Creates a non-sensitive value for the demo.
     pub(crate) fn sample(text: &str) -> Self {
         Self(Zeroizing::new(text.as_bytes().to_vec()))
+    }
+}
+
+impl From<seal::Plaintext> for Plaintext {
+    fn from(value: seal::Plaintext) -> Self {
+        Self(Zeroizing::new(value.expose().to_vec()))
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use coffer_core::name::VariableName;
+use coffer_core::secret::fields::FieldName;
 
 use super::{ValueCommand, parse_filter};
 
@@ -28,6 +29,9 @@ pub(crate) struct ReadSecretArgs {
     /// Print the value even if standard output is a terminal
     #[arg(long, conflicts_with = "output")]
     pub(crate) show: bool,
+    /// Read only this field of a JSON object
+    #[arg(long, value_parser = FieldName::parse)]
+    pub(crate) field: Option<FieldName>,
     /// Secret to read, with an optional version number or label
     #[arg(value_name = "SECRET[@VERSION]", value_parser = parse_version)]
     pub(crate) secret: String,
@@ -38,7 +42,8 @@ pub(crate) struct ReadSecretArgs {
     after_help = "The command replaces the coffer process, so you get its exit code. The code is 126 if it cannot be run, or 127 if it is not found.\nChild processes inherit the variables, and other processes running as your user can read them.\n\nExample:\n  coffer exec --secret PGPASSWORD=shop-db -- psql -h db shop"
 )]
 pub(crate) struct ExecArgs {
-    /// Set an environment variable to a secret's value (repeatable)
+    /// Set an environment variable to a secret's value (repeatable). Append ,field=FIELD to use
+    /// one field of a JSON object
     #[arg(long = "secret", value_name = "VARIABLE=SECRET[@VERSION]", required = true)]
     #[arg(value_parser = parse_variable)]
     pub(crate) variables: Vec<(VariableName, String)>,

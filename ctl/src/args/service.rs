@@ -118,7 +118,7 @@ const MODES: &[&str] = &[
 
 /// Help for `--secret`. This is not a doc comment because rustdoc would treat the brackets as
 /// links.
-const SECRET_HELP: &str = "Secret to expose: NAME, or source=NAME[,target=PATH][,uid=U][,gid=G][,mode=0444]. Use NAME@VERSION to pin a version number or follow a label. For commands, add ,env=VARIABLE to also set an environment variable";
+const SECRET_HELP: &str = "Secret to expose: NAME, or source=NAME[,field=FIELD][,target=PATH][,uid=U][,gid=G][,mode=0444]. Use NAME@VERSION to pin a version number or follow a label. For commands, add ,env=VARIABLE to also set an environment variable";
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateServiceArgs {

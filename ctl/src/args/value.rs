@@ -5,6 +5,7 @@ use std::num::{NonZeroU8, NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
+use coffer_core::secret::fields::FieldName;
 
 use super::backup::parse_time;
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
@@ -144,7 +145,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "N")]
     pub(crate) version_limit: Option<NonZeroU32>,
     /// Plugin that provides the value instead of a file
-    #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["file", "from_dir", "generate", "trim_newline"])]
+    #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["file", "from_dir", "generate", "trim_newline", "json", "field"])]
     pub(crate) driver: Option<String>,
     /// How often to poll the driver, such as 90s, 30m, 6h or 1d. A changed value becomes a new
     /// version [default: never]
@@ -176,6 +177,12 @@ pub(crate) struct ContentArgs {
     /// Strip a trailing newline from the value, such as the one 'echo' adds
     #[arg(long, conflicts_with = "generate")]
     pub(crate) trim_newline: bool,
+    /// Store the value as a JSON object, whose fields can be granted and changed separately
+    #[arg(long, conflicts_with_all = ["generate", "trim_newline"])]
+    pub(crate) json: bool,
+    /// Store the value as this field of a JSON object, keeping any other fields
+    #[arg(long, value_parser = FieldName::parse, conflicts_with = "json")]
+    pub(crate) field: Option<FieldName>,
 }
 
 #[derive(Debug, Args)]
@@ -209,8 +216,15 @@ pub(crate) struct RotateArgs {
     #[arg(long)]
     pub(crate) force: bool,
     /// Get the new values from the secrets' drivers
-    #[arg(long, conflicts_with_all = ["generate", "trim_newline"])]
+    #[arg(long, conflicts_with_all = ["generate", "trim_newline", "json", "field"])]
     pub(crate) fetch: bool,
+    /// Remove a field and keep the others (repeatable)
+    #[arg(long, value_name = "FIELD", value_parser = FieldName::parse)]
+    #[arg(conflicts_with_all = ["generate", "trim_newline", "json", "field", "fetch"])]
+    pub(crate) field_rm: Vec<FieldName>,
+    /// With --json, change only the fields in the file. A field set to null is removed
+    #[arg(long, requires = "json")]
+    pub(crate) merge: bool,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
     /// A secret and a file containing its new value, or any number of SECRET=FILE pairs ('-' can be

@@ -15,6 +15,7 @@ pub(crate) struct ReadSecret {
     pub(crate) name: SecretName,
     pub(crate) version_index: u64,
     pub(crate) value: Plaintext,
+    pub(crate) is_object: bool,
 }
 
 impl Client {
@@ -28,16 +29,17 @@ impl Client {
         let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
         let (asked, mut secrets) = (values.len(), SecretsClient::new(self.channel.clone()));
         let answer = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
-        let wiped =
-            |wire: v1::PlainValue| (wire.name, wire.version_index, Plaintext::received(wire.value));
+        let wiped = |wire: v1::PlainValue| {
+            (wire.name, wire.version_index, wire.is_object, Plaintext::received(wire.value))
+        };
         let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
         if !(1..=asked).contains(&all.len()) {
             return Err(invalid_response(format!("got {} values for {asked} secrets", all.len())));
         }
-        let checked = all.into_iter().map(|(name, version_index, value)| {
+        let checked = all.into_iter().map(|(name, version_index, is_object, value)| {
             let name =
                 SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
-            Ok(ReadSecret { name, version_index, value })
+            Ok(ReadSecret { name, version_index, value, is_object })
         });
         checked.collect()
     }

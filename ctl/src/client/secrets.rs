@@ -33,6 +33,18 @@ pub(crate) struct CreateOptions {
     pub(crate) driver: String,
     /// How often to fetch the values from the driver again, in seconds. 0 means never.
     pub(crate) driver_refresh: u32,
+    /// Whether the values are JSON objects.
+    pub(crate) is_object: bool,
+}
+
+/// The meaning of the values in a rotation.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Content {
+    #[default]
+    Raw,
+    Object,
+    /// A JSON merge patch for the current version.
+    Patch,
 }
 
 /// Options for a rotation.
@@ -48,6 +60,7 @@ pub(crate) struct Rotation {
     pub(crate) expected: Option<NonZeroU64>,
     /// Whether to skip values that match the current version.
     pub(crate) only_changed: bool,
+    pub(crate) content: Content,
 }
 
 /// A change to an object's metadata.
@@ -100,7 +113,7 @@ impl Client {
             }),
             value: value.danger_into_bytes(),
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),
-            is_object: false,
+            is_object: options.is_object,
         };
         let request = Wiped(v1::CreateValuesRequest {
             values: values.into_iter().map(new_value).collect(),
@@ -128,13 +141,14 @@ impl Client {
             reference,
             value: value.danger_into_bytes(),
             expected,
-            is_object: false,
+            is_object: rotation.content != Content::Raw,
         };
         let request = Wiped(v1::RotateValuesRequest {
             versions: values.into_iter().map(new_version).collect(),
             keep_pending: !rotation.is_active || rotation.canary > 0,
             canary: rotation.canary.into(),
             only_changed: rotation.only_changed,
+            merge: rotation.content == Content::Patch,
             label: rotation.label,
             request_id: random::bytes::<16>().to_vec(),
         });

@@ -75,17 +75,23 @@ async fn seal(
 ) -> Result<(), Failure> {
     let recipients = recipients.iter().map(|one| -> &dyn Recipient { one });
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
-    let mut done = BTreeSet::new();
+    let (mut done, mut has_objects) = (BTreeSet::new(), false);
     while let Some(rest) = names.get(done.len()..).filter(|rest| !rest.is_empty()) {
         for read in client.read_batch(rest).await? {
             if !done.insert(read.name.folded()) {
                 return Err(ExportError::Twice(read.name.as_str().to_owned()).into());
             }
+            has_objects |= read.is_object;
             append(&mut archive, &read)?;
         }
     }
     archive.write_all(&[0; 2 * BLOCK_BYTES])?;
     archive.finish()?;
+    if has_objects {
+        out::error_line(
+            "secrets with fields were exported as JSON; restore them with 'coffer secret create --json'",
+        );
+    }
     Ok(())
 }
 

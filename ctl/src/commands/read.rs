@@ -6,12 +6,14 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use coffer_core::secret::fields::{self, FieldName, FieldsError};
+
 use crate::args::{ExecArgs, ReadSecretArgs};
-use crate::client::Client;
+use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
-use crate::{out, private_file};
+use crate::{grant, out, private_file};
 
 /// The exit codes that shells use for a command that cannot be run or is not found.
 const CODE_CANNOT_RUN: u8 = 126;
@@ -26,6 +28,8 @@ enum DeliveryError {
     Terminal,
     #[error("the value of {0} is not text: write it to a file with -o FILE")]
     NotText(String),
+    #[error("cannot read a field of {0}: {1}")]
+    Field(String, FieldsError),
     #[error("the variable {0} is specified more than once")]
     Twice(String),
     #[error(
@@ -41,7 +45,8 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     if is_screen && !args.show {
         return Err(DeliveryError::Terminal.into());
     }
-    let read = Client::connect(host).await?.read_secret(&args.secret).await?;
+    let mut read = Client::connect(host).await?.read_secret(&args.secret).await?;
+    select(&mut read, args.field.as_ref())?;
     let value = read.value.expose();
     match &args.output {
         Some(file) => Ok(private_file::replace(file, value)?),
@@ -62,9 +67,14 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     if let Some(twice) = variables.iter().find(|one| is_twice(*one)) {
         return Err(DeliveryError::Twice(twice.as_str().to_owned()).into());
     }
+    let (secrets, fields): (Vec<_>, Vec<_>) =
+        secrets.iter().map(|typed| parse_selection(typed)).collect::<Result<_, _>>()?;
     let (client, mut values) = (Client::connect(host).await?, Vec::new());
     while let Some(rest) = secrets.get(values.len()..).filter(|rest| !rest.is_empty()) {
         values.extend(client.read_batch(rest).await?);
+    }
+    for (read, field) in values.iter_mut().zip(&fields) {
+        select(read, field.as_ref())?;
     }
     if let Some(read) = values.iter().find(|read| read.value.expose().contains(&0)) {
         return Err(DeliveryError::ZeroByte(read.name.as_str().to_owned()).into());
@@ -79,4 +89,19 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     let failure =
         Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
     Err(failure.with_code(if is_missing { CODE_NOT_FOUND } else { CODE_CANNOT_RUN }))
+}
+
+/// Parses `SECRET[@VERSION][,field=FIELD]`.
+fn parse_selection(typed: &str) -> Result<(String, Option<FieldName>), FieldsError> {
+    let (secret, field) = grant::split_field(typed);
+    Ok((secret.to_owned(), field.map(FieldName::parse).transpose()?))
+}
+
+/// Replaces the value with one of its fields, if a field is given.
+fn select(read: &mut ReadSecret, field: Option<&FieldName>) -> Result<(), DeliveryError> {
+    let Some(field) = field else { return Ok(()) };
+    let object = read.is_object.then(|| read.value.expose()).ok_or(FieldsError::Raw);
+    let value = object.and_then(|object| fields::select_in(object, field));
+    read.value = value.map_err(|error| DeliveryError::Field(read.name.to_string(), error))?.into();
+    Ok(())
 }

@@ -6,6 +6,7 @@
 mod change;
 pub(crate) mod confirm;
 mod edit;
+mod fields;
 mod holders;
 mod inspect;
 mod list;
@@ -41,6 +42,8 @@ pub(crate) enum VersionedError {
     GeneratedConfig,
     #[error("the value of {0} contains only a newline")]
     OnlyNewline(String),
+    #[error("a field must be UTF-8 text: encode the value, for example with base64")]
+    BinaryField,
     #[error("--if-version works with only one {0}, because each has its own version index")]
     IfVersionWithSeveral(Class),
     #[error("missing version after '@' in '{0}'; omit the '@' to activate the pending version")]
@@ -89,15 +92,18 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
 async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failure> {
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
-    let values = match (&args.driver, args.content.generate) {
+    let mut values = match (&args.driver, args.content.generate) {
         (Some(_), _) => vec![(name, Plaintext::none())],
         (None, Some(length)) => vec![(name, generate(class, length)?)],
         (None, None) => {
             let mut read = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
-            newline::trim_or_warn(&mut read, args.content.trim_newline)?;
+            if !args.content.json {
+                newline::trim_or_warn(&mut read, args.content.trim_newline)?;
+            }
             read
         }
     };
+    fields::wrap(&mut values, args.content.field.as_ref())?;
     let labels = labels.into_iter().collect();
     let refresh = args.refresh.unwrap_or(0);
     let options = CreateOptions {
@@ -106,6 +112,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         template_driver,
         driver: args.driver.unwrap_or_default(),
         driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
+        is_object: args.content.json || args.content.field.is_some(),
     };
     let client = Client::connect(host).await?;
     let ids = client.create_secrets(class, values, &options).await?;

@@ -164,7 +164,10 @@ fn print_driver_hint(statuses: &[VolumeStatus]) {
 fn row(volume: &Service) -> Row {
     let (spec, labels) = (&volume.spec, volume.spec.labels.as_map());
     let names = |class| {
-        let names = spec.task.files_of(class).map(|grant| grant.name.to_string());
+        let names = spec.task.files_of(class).map(|grant| match &grant.field {
+            Some(field) => format!("{} (field {field})", grant.name),
+            None => grant.name.to_string(),
+        });
         names.collect::<Vec<_>>().join(", ")
     };
     // A task on a node that is down counts as running but not as desired, so `running` can exceed

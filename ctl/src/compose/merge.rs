@@ -143,6 +143,8 @@ fn merge_key(list: &str, value: &Value) -> Value {
         "certs" => text
             .and_then(|text| Some(cert_grant::parse(text).ok()?.target.into()))
             .or_else(|| ["target", "profile", "source"].into_iter().find_map(field)),
+        // Each field of a secret is a separate entry.
+        _ if value.get("field").is_some() => Some(["source", "field"].map(field).into()),
         _ => value.get("source").cloned(),
     };
     found.unwrap_or_else(|| value.clone())

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
+use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
     CertificateGrant, Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy,
     ServiceSpec, Signal, Start, Stop, TaskSpec, UpdateRules, Workdir,
@@ -442,7 +443,7 @@ fn grants(
         let key = if node.is_text() {
             node.text()?
         } else {
-            node.check_keys(&["source", "target", "uid", "gid", "mode"])?;
+            node.check_keys(&["source", "target", "uid", "gid", "mode", "field"])?;
             text("source")?.ok_or_else(|| node.type_error("a mapping with a source"))?
         };
         let found = known.iter().find(|value| value.key == key);
@@ -457,9 +458,15 @@ fn grants(
                 mode.small_number()
             }
         });
+        let field = node.member("field").map(|one| one.parsed(FieldName::parse)).transpose()?;
+        let target = match (text("target")?, &field) {
+            (None, Some(field)) => grant::target_of(field).map_err(|error| node.refused(error))?,
+            (target, _) => target.unwrap_or(key),
+        };
         Ok(GrantRequest {
             source: value.name.clone(),
-            target: text("target")?.unwrap_or(key),
+            target,
+            field,
             uid: text("uid")?.unwrap_or_default(),
             gid: text("gid")?.unwrap_or_default(),
             mode: mode.transpose()?.unwrap_or(MODE_DEFAULT),

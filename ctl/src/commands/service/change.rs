@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use coffer_core::labels::Labels;
+use coffer_core::name::Folded;
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
+use coffer_core::secret::fields::FieldName;
 use coffer_core::service::{
     Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, random_service_name,
 };
@@ -145,7 +147,10 @@ pub(crate) async fn change_files(
 ) -> Result<(), Failure> {
     for (class, remove) in [(Class::Secret, secrets), (Class::Config, configs)] {
         let is_kept = |grant: &&Grant| {
-            !remove.iter().any(|name| name.eq_ignore_ascii_case(grant.name.as_str()))
+            let granted = grant.field.as_ref().map(FieldName::as_str);
+            !remove.iter().map(|typed| grant::split_field(typed)).any(|(name, field)| {
+                Folded::of(name) == grant.name.folded() && (field.is_none() || field == granted)
+            })
         };
         let kept = task.files_of(class).filter(is_kept).cloned().collect();
         task.set_files(class, kept);
@@ -246,7 +251,8 @@ pub(crate) async fn grant_registry(
         Some(Registry(None)) => None,
         Some(Registry(Some(request))) => {
             let found = find(client, Class::Secret, &request.source).await?;
-            Some(Grant::for_registry(&found.id, &found.spec().name)?)
+            let grant = Grant::for_registry(&found.id, &found.spec().name)?;
+            Some(Grant { field: request.field, ..grant })
         }
     };
     task.set_registry(registry);

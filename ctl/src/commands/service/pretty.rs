@@ -51,11 +51,15 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
 }
 
 /// Formats a service's secret or config. Includes the version unless it is `current`, and the
-/// environment variable if there is one.
+/// field and environment variable, if any.
 fn file_text(grant: &Grant) -> String {
     let name = match grant.version.to_string().as_str() {
         "current" => grant.name.to_string(),
         version => format!("{}@{version}", grant.name),
+    };
+    let name = match &grant.field {
+        Some(field) => format!("{name} (field {field})"),
+        None => name,
     };
     match &grant.variable {
         Some(variable) => format!("{name} (env {variable})"),

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
 use coffer_core::name::SecretName;
-use coffer_core::secret::Class;
+use coffer_core::secret::{Class, fields};
 use zeroize::Zeroizing;
 
 use super::rotate;
-use crate::client::{Client, Rotation};
+use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
@@ -52,7 +52,11 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
         Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
     }
-    let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
+    let mut found = Client::connect(host).await?.inspect_secret(class, reference).await?;
+    let is_object = found.versions.iter().any(|one| one.number == found.current && one.is_object);
+    if is_object {
+        found.data = [fields::pretty(&found.data)?.expose(), b"\n"].concat();
+    }
     // Validate the name to prevent path traversal, since it becomes a file name.
     let name = SecretName::parse(&found.spec().name)?;
     let memory = PathBuf::from(MEMORY);
@@ -70,9 +74,11 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let stored = async {
         edited?;
         let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
-        store(host, class, name.as_str(), NonZeroU64::new(found.version_index), value).await
+        store(host, class, name.as_str(), NonZeroU64::new(found.version_index), value, is_object)
+            .await
     };
-    let number = stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str())))?;
+    let number =
+        stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str(), is_object)))?;
     Ok(out::text(rotate::line(name.as_str(), number))?)
 }
 
@@ -83,8 +89,10 @@ async fn store(
     name: &str,
     expected: Option<NonZeroU64>,
     value: Plaintext,
+    is_object: bool,
 ) -> Result<u32, Failure> {
-    let rotation = Rotation { is_active: true, expected, ..Rotation::default() };
+    let content = if is_object { Content::Object } else { Content::Raw };
+    let rotation = Rotation { is_active: true, content, expected, ..Rotation::default() };
     // Reconnect, since the connection may have closed while the editor was open.
     let client = Client::connect(host).await?;
     let values = vec![(name.to_owned(), value)];
@@ -151,11 +159,12 @@ impl Draft {
     }
 
     /// Keeps the file and returns a message with its location.
-    fn keep(&mut self, name: &str) -> String {
+    fn keep(&mut self, name: &str, is_object: bool) -> String {
+        let flag = if is_object { " --json" } else { "" };
         self.is_kept = true;
         let file = self.file.display();
         format!(
-            "your edits are saved until the next reboot; to apply them, run: coffer config rotate {name} {file}"
+            "your edits are saved until the next reboot; to apply them, run: coffer config rotate{flag} {name} {file}"
         )
     }
 }

@@ -82,11 +82,15 @@ pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
             }
             fields
         });
-        json!({
+        let mut shown = json!({
             "Number": version.number,
             "Labels": version.labels,
             "HeldBy": holders.collect::<Vec<_>>(),
-        })
+        });
+        if version.is_object {
+            shown["IsObject"] = true.into();
+        }
+        shown
     };
     found.versions.iter().map(version).collect()
 }
@@ -102,7 +106,8 @@ pub(super) fn pretty_versions(found: &v1::Value) -> String {
             none if none.is_empty() => none,
             held => format!(", held by {held}"),
         };
-        format!(" - {}{labels}{held}\n", version.number)
+        let form = if version.is_object { ", JSON object" } else { "" };
+        format!(" - {}{labels}{form}{held}\n", version.number)
     };
     let lines = found.versions.iter().map(line).collect::<String>();
     let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {

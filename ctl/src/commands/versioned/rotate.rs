@@ -7,9 +7,9 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, generate, newline};
+use super::{VersionedError, fields, generate, newline};
 use crate::args::RotateArgs;
-use crate::client::{Client, Rotation};
+use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
@@ -19,8 +19,9 @@ const STDIN: &str = "-";
 
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
-    // `--fetch` and `--generate` take no files, so with either flag every argument is a name.
-    let sources = if args.fetch || args.content.generate.is_some() {
+    // These flags take no files, so every argument is a name.
+    let has_no_files = args.fetch || args.content.generate.is_some() || !args.field_rm.is_empty();
+    let sources = if has_no_files {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
         parse_sources(class, &args.typed)?
@@ -32,18 +33,21 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     for (name, file) in &sources {
         let value = match args.content.generate {
             Some(length) => generate(class, length)?,
+            None if !args.field_rm.is_empty() => fields::removal(&args.field_rm),
             None if args.fetch => Plaintext::none(),
             None => Plaintext::obtain(class, name, file.map(Path::new))?,
         };
         values.push(((*name).to_owned(), value));
     }
-    if !args.fetch && args.content.generate.is_none() {
+    if !has_no_files && !args.content.json {
         newline::trim_or_warn(&mut values, args.content.trim_newline)?;
     }
+    fields::wrap(&mut values, args.content.field.as_ref())?;
     // Create a pending or labeled version even if the value is unchanged, because a later
     // `activate` command or a service that follows the label expects that version to exist.
     let is_named = !args.activate || !args.label.is_empty();
     let rotation = Rotation {
+        content: content_of(&args),
         is_active: args.activate,
         canary: args.canary.map_or(0, NonZeroU8::get),
         label: args.label,
@@ -57,6 +61,16 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
     Ok(Box::pin(wait::until(&client, class, &rotated, goal, Duration::from_nanos(args.timeout)))
         .await?)
+}
+
+fn content_of(args: &RotateArgs) -> Content {
+    if args.merge || args.content.field.is_some() || !args.field_rm.is_empty() {
+        Content::Patch
+    } else if args.content.json {
+        Content::Object
+    } else {
+        Content::Raw
+    }
 }
 
 /// Formats the result for one object. A `number` of 0 means that the value was unchanged.

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use coffer_core::secret::Class;
+use coffer_core::secret::{Class, fields};
 
 use super::{Draft, EditError, MEMORY, run_editor, store};
 use crate::client::Client;
@@ -23,7 +23,10 @@ const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let places = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
     let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
-    let before = Client::connect(host).await?.read_secret(reference).await?;
+    let mut before = Client::connect(host).await?.read_secret(reference).await?;
+    if before.is_object {
+        before.value = fields::pretty(before.value.expose())?.into();
+    }
     let name = before.name.as_str();
     // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
     // the temporary file behind.
@@ -40,7 +43,8 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let number = if value.expose() == before.value.expose() {
         0
     } else {
-        store(host, Class::Secret, name, NonZeroU64::new(before.version_index), value).await?
+        let expected = NonZeroU64::new(before.version_index);
+        store(host, Class::Secret, name, expected, value, before.is_object).await?
     };
     Ok(out::text(rotate::line(name, number))?)
 }

@@ -1,0 +1,24 @@
+//! Builds the JSON objects that `--field` and `--field-rm` send.
+
+use coffer_core::secret::fields::{self, FieldName};
+
+use super::VersionedError;
+use crate::plaintext::Plaintext;
+
+/// Replaces each value with an object that holds it in `field`, if a field is given.
+pub(super) fn wrap(
+    values: &mut [(String, Plaintext)],
+    field: Option<&FieldName>,
+) -> Result<(), VersionedError> {
+    let Some(field) = field else { return Ok(()) };
+    for (_, value) in values {
+        let text = str::from_utf8(value.expose()).map_err(|_| VersionedError::BinaryField)?;
+        *value = fields::patch_of(Some((field, text)), &[]).into();
+    }
+    Ok(())
+}
+
+/// Returns a merge patch that removes these fields.
+pub(super) fn removal(removed: &[FieldName]) -> Plaintext {
+    fields::patch_of(None, removed).into()
+}
