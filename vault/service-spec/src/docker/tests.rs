@@ -267,6 +267,6 @@ fn changing_a_files_mode_keeps_its_field() {
     let mut sent = grant(&known);
     assert_eq!(sent.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
     sent["File"]["Mode"] = 0o440.into();
-    let read = read_grant(JsonObject::of(&sent), Class::Secret, &[&known]).unwrap();
+    let read = read_grant(JsonObject::of(&sent).unwrap(), Class::Secret, &[&known]).unwrap();
     assert_eq!((read.mode, read.field), (0o440, known.field));
 }

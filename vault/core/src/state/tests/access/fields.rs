@@ -113,7 +113,7 @@ fn failing_task_does_not_regain_the_whole_object() {
     world.root([create(reader("shop-web", "", "current")), start]);
     world.root([update(reader("shop-web", "a", "current"))]);
     let (id, since) = (id_of("shop-web"), world.state.index());
-    let back = TaskChange::Update(id.into(), since, UpdateTransition::RollBack(task));
+    let back = TaskChange::UpdateTransition(id.into(), since, UpdateTransition::RollBack(task));
     world.root([Action::Service(ServiceAction::ChangeTasks(vec![back]))]);
     let update = world.state.services().get(id).unwrap().update.as_ref().unwrap();
     assert!(update.message.contains("would restore access"), "{update:?}");
