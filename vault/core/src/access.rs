@@ -4,6 +4,7 @@
 
 mod approval;
 mod batch;
+mod bearer;
 mod calls;
 mod explain;
 mod fetched_keys;
@@ -23,6 +24,7 @@ mod token;
 mod trust;
 mod visible;
 
+pub use bearer::bearer_key;
 pub use calls::{CALLS, Call, CallRule, Caller, may};
 pub use explain::RightHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, dialable};

@@ -133,7 +133,7 @@ impl Policy {
 
     /// Returns the rights of a remote caller that authenticated with this key.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
-        let found = self.session(key).map(|(identity, one)| (Arc::clone(identity), one.clone()));
+        let found = self.authenticate(key).map(|(identity, one)| (Arc::clone(identity), one));
         let (identity, session) = found.unzip();
         self.with_bindings(Rights { identity, session, ..Rights::at(now) })
     }
