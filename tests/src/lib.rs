@@ -23,6 +23,7 @@ pub mod operator;
 pub mod packages;
 pub mod peers;
 pub mod processes;
+pub mod programs;
 pub mod proxy;
 pub mod reader;
 pub mod registry;

@@ -1,11 +1,11 @@
 //! Runs unmodified ACME clients against three managers.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use coffer_pki::workload::Summary;
-use coffer_tests::{Node, Run, Scratch, cluster, packages, skipped, wait_until};
+use coffer_tests::{Node, Run, Scratch, cluster, programs, wait_until};
 
 use super::acme_client::{Eab, Server};
 use crate::access::people::{Background, as_root, serving_nodes};
@@ -14,10 +14,10 @@ use crate::access::people::{Background, as_root, serving_nodes};
 const CLIENTS: &str = r#"
 export REQUESTS_CA_BUNDLE=api.pem LEGO_CA_CERTIFICATES=api.pem XDG_DATA_HOME=. XDG_CONFIG_HOME=.
 certbot() {
-  python3 "$PYTHONPATH/bin/certbot" "$@" -n --server "$URL" --config-dir c --work-dir w --logs-dir l
+  command certbot "$@" -n --server "$URL" --config-dir c --work-dir w --logs-dir l
 }
 lego() {
-  "$BIN/lego" --accept-tos --server "$URL" --email ops@example.com --eab --kid "$KID" \
+  command lego --accept-tos --server "$URL" --email ops@example.com --eab --kid "$KID" \
     --hmac "$HMAC" --domains lego.example --http --http.webroot . "$@"
 }
 dehydrated() {
@@ -29,7 +29,7 @@ EAB_HMAC_KEY="$HMAC"
 WELLKNOWN=.
 KEYSIZE=2048
 END
-  "$BIN/dehydrated" --config "$PWD/config" "$@"
+  command dehydrated --config "$PWD/config" "$@"
 }
 caddy() {
   cat >caddy.json <<END
@@ -41,7 +41,7 @@ caddy() {
   }]}]}
 }}}
 END
-  exec "$BIN/caddy" run --config caddy.json 2>"caddy-$1.log"
+  exec caddy run --config caddy.json 2>"caddy-$1.log"
 }
 "#;
 
@@ -54,8 +54,7 @@ const CHAINS: [(&str, &str); 4] = [
 ];
 
 struct Clients {
-    debian: PathBuf,
-    python: PathBuf,
+    path: String,
     home: Scratch,
     eab: Eab,
 }
@@ -64,7 +63,7 @@ impl Clients {
     fn command(&self, script: &str) -> Command {
         let mut shell = coffer_tests::node::clean(Path::new("sh"));
         shell.args(["-ec", &format!("{CLIENTS}{script}")]).current_dir(self.home.folder());
-        shell.env("BIN", self.debian.join("usr/bin")).env("PYTHONPATH", &self.python);
+        shell.env("PATH", &self.path);
         let Eab { directory, id, hmac } = &self.eab;
         shell.envs([("URL", directory), ("KID", id), ("HMAC", hmac)]).env("no_proxy", "*");
         shell.env_remove("NO_PROXY");
@@ -109,21 +108,16 @@ fn is_revoked(node: &Node, serial: &str) -> bool {
 #[test]
 fn clients_issue_renew_and_revoke_across_a_leader_change() {
     let Some(nodes) = serving_nodes::<3>() else { return };
-    // Debian's certbot is too old to request renewal information.
-    let python = packages::python("certbot", &["certbot==5.8.0"]);
-    let debian = packages::debian("acme-clients", &["lego", "dehydrated", "caddy"]);
-    let has_curl = Command::new("curl").arg("-V").output().is_ok();
-    let Some((python, debian)) = python.zip(debian).filter(|_| has_curl) else {
-        return skipped("needs curl, certbot, lego, dehydrated and Caddy");
-    };
+    let (home, names) = (Scratch::new(), ["curl", "certbot", "lego", "dehydrated", "caddy"]);
+    let Some(path) = programs::install(&home, &names) else { return };
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
-    let (node, home) = (&nodes[(leader + 1) % 3], Scratch::new());
+    let node = &nodes[(leader + 1) % 3];
     as_root(node, "cert profile create web --dns .example");
     fs::write(home.path("api.pem"), Server::of(node).ca).unwrap();
     fs::write(home.path("roots.pem"), as_root(node, "cert roots")).unwrap();
     let eab = Eab::create(node, "--profile web --dns *.example --uses 4");
-    let clients = Clients { debian, python, home, eab };
+    let clients = Clients { path, home, eab };
 
     clients.run(
         "certbot certonly --agree-tos -m ops@example.com --eab-kid $KID --eab-hmac-key $HMAC \

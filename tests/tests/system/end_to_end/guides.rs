@@ -12,7 +12,7 @@ use std::time::Duration;
 use coffer_tests::engine::Engine;
 use coffer_tests::hosts::{Hosts, on};
 use coffer_tests::node::clean;
-use coffer_tests::{Run, Scratch, binaries, wait_until};
+use coffer_tests::{Run, Scratch, binaries, programs, wait_until};
 
 mod steps;
 
@@ -39,6 +39,27 @@ fn guides() -> Vec<(String, String)> {
         (name, fs::read_to_string(path).unwrap())
     };
     guides.chain([root.join("README.md")]).map(named).collect()
+}
+
+/// A guide's requirements. Each kind has its own test, so that a failed download cannot skip the
+/// guides that need only Coffer.
+#[derive(Clone, Copy, PartialEq)]
+enum GuideKind {
+    Plain,
+    Clients,
+    Containers,
+}
+
+impl GuideKind {
+    fn of(text: &str) -> Self {
+        if text.contains(CONTAINERS) {
+            Self::Containers
+        } else if read(text).iter().any(|step| matches!(step, GuideStep::Needs(_))) {
+            Self::Clients
+        } else {
+            Self::Plain
+        }
+    }
 }
 
 /// The hosts that one guide runs on.
@@ -82,8 +103,9 @@ fn fill_placeholders(text: &str, screen: &str) -> String {
 
 impl GuideRunner {
     /// Creates the hosts. Reports a skip and returns `None` if that is not possible.
-    fn new(name: String, count: usize, engine: Option<&Engine>) -> Option<Self> {
+    fn new(name: String, count: usize, needs: &[&str], engine: Option<&Engine>) -> Option<Self> {
         let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count)?);
+        programs::install(&scratch, needs)?;
         let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);
         let shells = (0..count).map(start).collect();
         Some(Self { name, scratch, hosts, shells })
@@ -142,7 +164,7 @@ impl GuideRunner {
                     self.run_script(typed);
                     self.wait_for_health(typed.line, *is_healthy);
                 }
-                GuideStep::NotRun { .. } => {}
+                GuideStep::NotRun { .. } | GuideStep::Needs(_) => {}
             }
         }
         for host in 1..=self.shells.len() {
@@ -173,10 +195,9 @@ impl Drop for GuideRunner {
     }
 }
 
-/// Runs either the container guides or all the others. They run in parallel because they mostly
-/// wait.
-fn run_guides(engine: Option<&Engine>) {
-    let wanted = |(_, text): &(String, String)| text.contains(CONTAINERS) == engine.is_some();
+/// Runs all guides of one kind. They run in parallel because they mostly wait.
+fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
+    let wanted = |(_, text): &(String, String)| GuideKind::of(text) == kind;
     let mut runners = Vec::new();
     for (name, text) in guides().into_iter().filter(wanted) {
         let steps = read(&text);
@@ -184,10 +205,12 @@ fn run_guides(engine: Option<&Engine>) {
         else {
             continue;
         };
-        let Some(runner) = GuideRunner::new(name, count, engine) else { return };
+        let needs: Vec<&str> = steps.iter().flat_map(GuideStep::programs).collect();
+        let Some(runner) = GuideRunner::new(name, count, &needs, engine) else { return };
         runners.push((runner, steps));
     }
-    assert!(runners.len() > 2, "too few guides were found");
+    let count_min = if kind == GuideKind::Clients { 1 } else { 3 };
+    assert!(runners.len() >= count_min, "too few guides were found");
     thread::scope(|scope| {
         for (runner, steps) in runners {
             scope.spawn(move || runner.play(&steps));
@@ -197,7 +220,12 @@ fn run_guides(engine: Option<&Engine>) {
 
 #[test]
 fn guides_work_as_written() {
-    run_guides(None);
+    run_guides(GuideKind::Plain, None);
+}
+
+#[test]
+fn client_guides_work_as_written() {
+    run_guides(GuideKind::Clients, None);
 }
 
 /// Returns the words that look like image names, such as `nginx:1.27`.
@@ -230,7 +258,7 @@ fn container_guides_work_as_written() {
         docker(&["commit", &container, image]);
     }
     docker(&["rm", &container]);
-    run_guides(Some(&engine));
+    run_guides(GuideKind::Containers, Some(&engine));
 }
 
 /// Each skipped code block must give a reason, and any test named in that reason must exist.

@@ -15,6 +15,8 @@ pub(crate) enum GuideStep {
     Block { typed: Script, is_healthy: bool },
     /// A block that is not run.
     NotRun { line: usize, why: String },
+    /// The third-party programs that the guide runs, separated by spaces.
+    Needs(String),
 }
 
 /// Shell commands for one host.
@@ -39,8 +41,14 @@ impl GuideStep {
     pub(crate) fn typed(&self) -> Option<&Script> {
         match self {
             Self::Before(typed) | Self::Block { typed, .. } => Some(typed),
-            Self::File { .. } | Self::NotRun { .. } => None,
+            Self::File { .. } | Self::NotRun { .. } | Self::Needs(_) => None,
         }
+    }
+
+    /// Returns the third-party programs that the step names.
+    pub(crate) fn programs(&self) -> Vec<&str> {
+        let Self::Needs(names) = self else { return Vec::new() };
+        names.split(' ').collect()
     }
 }
 
@@ -57,7 +65,10 @@ pub(crate) fn read(text: &str) -> Vec<GuideStep> {
             steps.extend(marks.block(kind, line, until("```")));
         } else if let Some(comment) = first.strip_prefix("<!-- ") {
             match comment.strip_suffix(" -->") {
-                Some(mark) => marks.add(mark),
+                Some(mark) => match mark.strip_prefix("needs: ") {
+                    Some(names) => steps.push(GuideStep::Needs(names.to_owned())),
+                    None => marks.add(mark),
+                },
                 None => {
                     let text = until("-->");
                     let typed = |host| Script { host, line, text: text.clone() };
@@ -83,7 +94,8 @@ impl Directives {
     fn block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
         if kind != "sh" {
             let name = text.lines().next()?.strip_prefix("# ")?.to_owned();
-            return name.ends_with(".yml").then_some(GuideStep::File { name, text });
+            let is_file = [".yml", ".py", ".tf", ".hcl"].iter().any(|end| name.ends_with(end));
+            return is_file.then_some(GuideStep::File { name, text });
         }
         let Self { host, not_run, is_unhealthy: is_ill } = take(self);
         let typed = Script { host: host.unwrap_or(1), line, text };
@@ -98,7 +110,7 @@ fn hosts(mark: &str) -> Vec<usize> {
     let numbers = names.map(|name| name.strip_prefix("host-")?.parse::<usize>().ok());
     numbers.collect::<Option<_>>().unwrap_or_else(|| {
         panic!(
-            "expected 'on host-N', 'not run: WHY' or 'not healthy: WHY' in a comment, not '{mark}'"
+            "expected 'on host-N', 'needs: NAMES', 'not run: WHY' or 'not healthy: WHY', not '{mark}'"
         )
     })
 }
@@ -107,7 +119,7 @@ fn hosts(mark: &str) -> Vec<usize> {
 fn guide_directives_are_parsed() {
     let guide = "<!-- on host-2 host-3\ncoffer a\n-->\n```sh\ncoffer b\n```\n```yaml\n# x.yml\na: 1\n```\n\
                  ```\nno shell\n```\n<!-- on host-2 -->\n<!-- not healthy: it is cut off -->\n```sh\ncoffer c\n```\n\
-                 <!-- not run: it is the moon -->\n```sh\ncoffer d\n```\n";
+                 <!-- not run: it is the moon -->\n```sh\ncoffer d\n```\n<!-- needs: a b -->\n";
     let typed = |host, line, text: &str| Script { host, line, text: text.to_owned() };
     let expected = [
         GuideStep::Before(typed(2, 1, "coffer a\n")),
@@ -116,6 +128,7 @@ fn guide_directives_are_parsed() {
         GuideStep::File { name: "x.yml".to_owned(), text: "# x.yml\na: 1\n".to_owned() },
         GuideStep::Block { typed: typed(2, 16, "coffer c\n"), is_healthy: false },
         GuideStep::NotRun { line: 20, why: "it is the moon".to_owned() },
+        GuideStep::Needs("a b".to_owned()),
     ];
     assert_eq!(read(guide), expected);
 }
