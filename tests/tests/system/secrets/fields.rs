@@ -97,7 +97,7 @@ fn granted_field_follows_changes_and_cannot_be_removed() {
     coffer(&node, "secret rotate --canary 1 --field password db -", "two").succeeded();
     node.logs_with("web", "<two>");
     coffer(&node, "secret rotate --field-rm password db", "").refused_by_daemon(
-        "rpc error: code = InvalidArgument desc = cannot change secret 'db': version 3 has no field \"password\", which would break the following service: web. Change or remove the grants first",
+        "cannot change secret 'db': version 3 has no field \"password\", which would break the following service: web. Change or remove the grants first",
     );
     daemon.stop();
 }
