@@ -1,0 +1,78 @@
+//! Error responses, and the conversion from gRPC statuses. No message may quote a request body.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use tonic::{Code, Status};
+
+use crate::envelope;
+
+/// An error response.
+#[derive(Debug, Serialize)]
+pub(crate) struct Failure {
+    #[serde(skip)]
+    status: StatusCode,
+    errors: Vec<String>,
+}
+
+impl Failure {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, errors: vec![message.into()] }
+    }
+
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// Reports that nothing is stored at a path. Clients ignore the text of a 404, so no other
+    /// problem may use this status.
+    pub(crate) fn not_found() -> Self {
+        Self { status: StatusCode::NOT_FOUND, errors: Vec::new() }
+    }
+
+    /// Refuses a Vault feature by name. `hint` says what to do instead.
+    pub(crate) fn unsupported(feature: &str, hint: &str) -> Self {
+        Self::invalid(format!("Coffer does not support {feature}: {hint}"))
+    }
+
+    pub(crate) fn wrong_method() -> Self {
+        Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "1 error occurred:\n\t* unsupported operation\n\n",
+        )
+    }
+
+    pub(crate) fn into_response(self) -> Response {
+        envelope::json(self.status, &self)
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        let text = status.message();
+        let (code, text) = match (node_role(&status), status.code()) {
+            (Some("locked"), _) => (StatusCode::SERVICE_UNAVAILABLE, "Vault is sealed"),
+            (Some(_), _) | (_, Code::Unavailable) => (StatusCode::SERVICE_UNAVAILABLE, text),
+            (_, Code::NotFound) => return Self::not_found(),
+            (_, Code::Unauthenticated) => (StatusCode::FORBIDDEN, "permission denied"),
+            (_, Code::PermissionDenied) => {
+                (StatusCode::FORBIDDEN, "1 error occurred:\n\t* permission denied\n\n")
+            }
+            (_, Code::InvalidArgument | Code::FailedPrecondition | Code::AlreadyExists) => {
+                (StatusCode::BAD_REQUEST, text)
+            }
+            (_, Code::OutOfRange) => (StatusCode::PAYLOAD_TOO_LARGE, text),
+            (_, Code::ResourceExhausted) => (StatusCode::TOO_MANY_REQUESTS, text),
+            (_, Code::Unimplemented) => (StatusCode::NOT_IMPLEMENTED, text),
+            // The change may still be applied, whereas 503 promises that it was not.
+            (_, Code::DeadlineExceeded) => (StatusCode::GATEWAY_TIMEOUT, text),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, text),
+        };
+        Self::new(code, text)
+    }
+}
+
+/// Returns `none`, `locked` or `worker` if a call failed because this node is not a serving manager.
+pub(crate) fn node_role(status: &Status) -> Option<&str> {
+    status.metadata().get("coffer-standing")?.to_str().ok()
+}

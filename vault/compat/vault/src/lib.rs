@@ -1,0 +1,79 @@
+//! Serves the HTTP API of Vault and OpenBao at `/v1/` by translating it to `coffer.v1`.
+//!
+//! This crate keeps no state and makes no access decisions. The daemon authenticates each request
+//! and supplies a channel that carries the caller's identity.
+
+mod auth;
+mod body;
+mod envelope;
+mod failure;
+mod params;
+mod request;
+mod route;
+mod times;
+
+use std::convert::Infallible;
+
+use axum::extract::Request;
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL};
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
+use tonic::Status;
+use tonic::body::Body;
+use tower::util::BoxCloneSyncService;
+use zeroize::Zeroizing;
+
+pub use body::BODY_BYTES_MAX;
+use failure::Failure;
+use request::ApiRequest;
+use route::Route;
+
+/// A gRPC service that makes calls on behalf of one client.
+pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+
+/// Serves a request for a path below `/v1/`.
+pub async fn respond(channel: Channel, request: Request) -> Response {
+    uncached(dispatch(channel, request).await.unwrap_or_else(Failure::into_response))
+}
+
+/// Returns the response for a request that the daemon rejected.
+pub fn error(status: &Status) -> Response {
+    uncached(Failure::from(status.clone()).into_response())
+}
+
+/// Returns whether a path needs no token. The daemon must serve such a request anonymously.
+pub fn is_public(path: &str) -> bool {
+    route::decode(path).is_ok_and(|path| Route::of(&path).is_public())
+}
+
+/// Removes both token headers and returns the token.
+///
+/// A malformed credential is returned too, so that the request is rejected instead of being served
+/// with the rights of its connection.
+pub fn take_token(headers: &mut HeaderMap) -> Option<Zeroizing<String>> {
+    let own = headers.remove("x-vault-token").filter(|value| !value.is_empty());
+    let standard = headers.remove(AUTHORIZATION).filter(|value| !value.is_empty());
+    let token = match &own {
+        Some(value) => value.to_str().unwrap_or_default(),
+        None => match standard.as_ref()?.to_str().unwrap_or_default().split_once(' ') {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token,
+            _ => "",
+        },
+    };
+    Some(Zeroizing::new(token.trim().to_owned()))
+}
+
+async fn dispatch(channel: Channel, request: Request) -> Result<Response, Failure> {
+    let path = route::decode(request.uri().path())?;
+    let route = Route::of(&path);
+    let request = ApiRequest::read(channel, request, route.is_public()).await?;
+    match route {
+        Route::Auth | Route::Login => Box::pin(auth::serve(request, &path)).await,
+        _ => Err(Failure::unsupported("this endpoint", "see docs/reference/vault-api.md")),
+    }
+}
+
+fn uncached(mut response: Response) -> Response {
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
