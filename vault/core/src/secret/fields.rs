@@ -137,7 +137,7 @@ pub fn pretty(object: &[u8]) -> Result<Plaintext, FieldsError> {
     Ok(Plaintext::new(text.expect("names and JSON text can be written as JSON")))
 }
 
-/// Presents raw bytes as `{"value": …}`, or as `{"value_base64": …}` if they are not UTF-8.
+/// Presents raw bytes as `{"value": ...}`, or as `{"value_base64": ...}` if they are not UTF-8.
 pub fn wrap_raw(raw: &Plaintext) -> Plaintext {
     let (name, value) = match str::from_utf8(raw.expose()) {
         Ok(text) => (RAW_TEXT, quote(text)),

@@ -54,7 +54,7 @@ fn limits_are_exact() {
 #[test]
 fn selection_unquotes_only_strings() {
     let value = object(r#"{"s":"a\n\u00e9","e":"","n":5.0,"o":{"x":"y"},"z":null}"#);
-    let rows = [("s", "a\né"), ("e", ""), ("n", "5.0"), ("o", r#"{"x":"y"}"#), ("z", "null")];
+    let rows = [("s", "a\n\u{e9}"), ("e", ""), ("n", "5.0"), ("o", r#"{"x":"y"}"#), ("z", "null")];
     for (name, expected) in rows {
         assert_eq!(text(&select(&value, &field(name)).unwrap()), expected);
     }
