@@ -1,6 +1,6 @@
 //! The gRPC API that `coffer` calls, served on the Unix socket and on the API port. Each method
-//! converts the request, delegates the work, and converts the result. Docker's clients reach the
-//! same methods through the `coffer-docker` crate.
+//! converts the request, delegates the work, and converts the result. Docker's and Vault's clients
+//! reach the same methods through the `coffer-docker` and `coffer-vault` crates.
 
 mod acme;
 mod admission;
@@ -25,6 +25,7 @@ mod read_consistency;
 pub(crate) mod remote;
 mod request_error;
 mod strangers;
+mod vault;
 mod watch;
 
 use std::future::pending;
@@ -50,7 +51,7 @@ pub use node_port::serve_nodes;
 /// a challenge or log in.
 const STRANGER_STREAMS_MAX: u32 = 2;
 
-/// Serves both gRPC and Docker's API on the socket and the API port, until `stop` completes.
+/// Serves gRPC and the HTTP APIs on the socket and the API port, until `stop` completes.
 pub(crate) async fn serve(
     socket: UnixListener,
     remote: remote::Remote,
@@ -59,7 +60,8 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let [(owner, of_owner), (grpc, callers), (logins, strangers)] =
         [(); 3].map(|()| listener::incoming());
-    let (is_rootless, docker) = (daemon.is_rootless(), Arc::new(docker(Arc::clone(&daemon))));
+    let (is_rootless, vault) = (daemon.is_rootless(), vault::VaultServer::new(&daemon));
+    let docker = Arc::new(docker(Arc::clone(&daemon), Arc::clone(&vault)));
     let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
         is_owner,
@@ -69,7 +71,7 @@ pub(crate) async fn serve(
         docker,
         callers: daemon.callers.handle(),
     };
-    let _remote = remote.start(&daemon, servers.clone()).await;
+    let _remote = remote.start(&daemon, servers.clone(), vault).await;
     tokio::spawn(listener::route_connections(socket, servers));
     let server = |incoming, streams_max, stop| {
         let gate = authorize::GateLayer::new(Arc::clone(&daemon));
@@ -109,7 +111,10 @@ async fn serve_grpc(
 /// Returns a handler for Docker clients. It makes gRPC calls on their behalf, which are authorized
 /// like any others. Only root may reach the Docker Engine, because access to it is equivalent to
 /// root access.
-fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 'static {
+fn docker(
+    daemon: Arc<Daemon>,
+    vault: Arc<vault::VaultServer>,
+) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
     let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());
     let calls = authorize::GateLayer::new(Arc::clone(&daemon))
@@ -124,6 +129,7 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.of_docker() else { return };
+        let vault = Arc::clone(&vault).handler(peer.clone());
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());
             request
@@ -133,7 +139,7 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
         let (node, random) = (Arc::clone(&daemon), entropy::random);
         let node_state = Arc::new(move || node_state(&node));
-        let backend = Backend { calls, node_state, engine, random, quota, lists, protect };
+        let backend = Backend { calls, node_state, engine, random, quota, lists, protect, vault };
         let serving = async move {
             tokio::select! {
                 () = coffer_docker::serve(connection, backend) => {}

@@ -20,7 +20,7 @@ use tower::{Layer as _, ServiceExt as _};
 use super::authorize::GateLayer;
 use super::convert::request_context;
 use super::dispatch::Dispatch;
-use super::listener::{Peer, Proof, REMOTE_UID};
+use super::listener::{Peer, Proof};
 use super::public::PublicClient;
 use crate::node::Daemon;
 
@@ -30,14 +30,7 @@ pub(super) fn routes(daemon: &Arc<Daemon>) -> Router {
     let calls = GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon)));
     let serve = |Extension(PublicClient { address, origin }), request| {
         let calls = calls.map_request(move |mut call: http::Request<Body>| {
-            call.extensions_mut().insert(Peer {
-                uid: REMOTE_UID,
-                pid: None,
-                counted_as: address.into(),
-                proof: Some(Proof::Anonymous),
-                address: Some(address),
-                login_user: None,
-            });
+            call.extensions_mut().insert(Peer::remote(Proof::Anonymous, address.into(), address));
             call
         });
         coffer_acme::serve(coffer_acme::Calls::new(calls), origin, request)

@@ -71,12 +71,20 @@ pub(super) struct Peer {
     pub login_user: Option<Arc<str>>,
 }
 
+impl Peer {
+    /// Creates a peer that has no rights as a local user.
+    pub(super) fn remote(proof: Proof, counted_as: LimitKey, address: IpAddr) -> Self {
+        let (proof, address) = (Some(proof), Some(address));
+        Self { uid: REMOTE_UID, pid: None, counted_as, proof, address, login_user: None }
+    }
+}
+
 /// The credential that a remote peer authenticated with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
     /// A certificate issued by `--tls-ca`.
     Certificate(Arc<Holder>),
-    /// A client key, which may belong to a login session.
+    /// A client key or a bearer token, which may belong to a login session.
     Key(KeyDigest),
     /// No credential. An ACME client signs each request instead.
     Anonymous,
@@ -203,9 +211,7 @@ impl Connection {
     /// Wraps the local end of a relayed TLS connection. It has no slot, because the relaying task
     /// holds the slot and watches for eviction.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
-        let (proof, address) = (Some(remote.proof), Some(remote.address));
-        let peer =
-            Peer { uid: REMOTE_UID, pid: None, counted_as: key, proof, address, login_user: None };
+        let peer = Peer::remote(remote.proof, key, remote.address);
         let (stream, peeked) = (Corked::new(stream), VecDeque::new());
         Self { stream, peer, cut: Some(remote.cut), peeked, slot: None, _open: None }
     }

@@ -3,6 +3,7 @@
 //! handler runs.
 
 mod certs;
+mod payer;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -15,6 +16,7 @@ use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use coffer_core::node::connection_slots::{LimitKey, Share};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -22,21 +24,33 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout};
+use tonic::Status;
 use tower::ServiceExt as _;
 
+use super::connection_slots::ConnectionSlots;
+use super::listener::{Peer, Proof};
+use super::vault::{self, VaultServer};
 use crate::node::Daemon;
+use payer::Payer;
 
+/// The limit on connections without a client certificate, counted by source address. It is separate
+/// so that a fleet of ACME clients and people who are logging in do not evict each other.
+const ANONYMOUS: Share = Share { total: 512, each: 256 };
+/// The limit on connections whose latest request had a valid token, counted by identity.
+const WITH_TOKEN: Share = Share { total: 1_024, each: 512 };
+pub(super) const CONNECTIONS_MAX: usize = ANONYMOUS.total + WITH_TOKEN.total;
 /// The size limit for a request's line and headers.
 const HEADER_BYTES_MAX: usize = 16 << 10;
-/// The size limit for a request's body. The largest is an ACME request with an encoded CSR.
-const BODY_BYTES_MAX: usize = 64 << 10;
+/// The size limit for an anonymous body. The largest is an ACME request with an encoded CSR.
+pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for the next request's headers, and then for its body. ACME clients keep their
 /// connection open while they generate a key.
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The age after which a connection's next response is its last.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// The age at which a connection is closed even if the client has not read its response.
 const LIFETIME: Duration = Duration::from_mins(2);
+const NEEDS_TLS: &str = "this request requires TLS: use https://";
 
 /// The sender of a request. Handlers extract it as `Extension<PublicClient>`.
 #[derive(Clone, Debug)]
@@ -59,35 +73,41 @@ pub(super) struct PublicServer {
     daemon: Arc<Daemon>,
     over_tls: Router,
     plain: Router,
+    vault: Arc<VaultServer>,
+    anonymous: Arc<ConnectionSlots>,
+    with_token: Arc<ConnectionSlots>,
 }
 
 impl PublicServer {
-    pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
+    pub(super) fn new(daemon: &Arc<Daemon>, vault: Arc<VaultServer>) -> Self {
         let plain = certs::router(daemon);
         let over_tls = plain.clone().merge(super::acme::routes(daemon));
         let needs_login = async || {
             let message = "this request requires a client certificate: run 'coffer login'";
             refusal(StatusCode::UNAUTHORIZED, message)
         };
-        let needs_tls =
-            async || refusal(StatusCode::BAD_REQUEST, "this request requires TLS: use https://");
+        let needs_tls = async || refusal(StatusCode::BAD_REQUEST, NEEDS_TLS);
         Self {
             daemon: Arc::clone(daemon),
             over_tls: over_tls.fallback(needs_login),
             plain: plain.fallback(needs_tls),
+            vault,
+            anonymous: ConnectionSlots::new(ANONYMOUS),
+            with_token: ConnectionSlots::new(WITH_TOKEN),
         }
     }
 
-    /// Serves one connection, within the CPU share of its source address.
+    /// Serves one connection until it closes or loses its slot.
     pub(super) async fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         transport: Transport,
         address: IpAddr,
     ) {
-        let start = Instant::now();
+        let (start, payer) = (Instant::now(), &Payer::new(address.into()));
         let service = service_fn(|request| async move {
-            let mut response = self.respond(request, transport, address.to_canonical()).await;
+            let mut response =
+                self.respond(request, transport, address.to_canonical(), payer).await;
             if start.elapsed() >= KEEP_ALIVE {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
@@ -99,8 +119,12 @@ impl PublicServer {
             .header_read_timeout(READ_TIMEOUT)
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
-        let serving = self.daemon.paces.of(address.into()).run(serving);
-        if let Ok(Err(error)) = timeout(LIFETIME, serving).await {
+        let serving = payer.run(serving, |key| {
+            let has_token = matches!(key, LimitKey::Identity(_));
+            let slots = if has_token { &self.with_token } else { &self.anonymous };
+            (slots.take(key), self.daemon.paces.of(key))
+        });
+        if let Ok(Some(Err(error))) = timeout(LIFETIME, serving).await {
             tracing::debug!(%address, %error, "a connection without a certificate failed");
         }
     }
@@ -110,8 +134,19 @@ impl PublicServer {
         request: Request<Incoming>,
         transport: Transport,
         address: IpAddr,
+        payer: &Payer,
     ) -> Response {
         let (mut head, body) = request.into_parts();
+        if head.uri.path().starts_with(vault::PREFIX) {
+            let peer = Peer::remote(Proof::Anonymous, address.into(), address);
+            let sender = match transport {
+                Transport::Tls => self.vault.identify(&mut head, &peer).await,
+                Transport::Plain => Err(Status::invalid_argument(NEEDS_TLS)),
+            };
+            payer.switch_to(sender.as_ref().unwrap_or(&peer).counted_as).await;
+            return self.vault.respond(sender, head, Body::new(body)).await;
+        }
+        payer.switch_to(address.into()).await;
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
             return refusal(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time");

@@ -1,4 +1,4 @@
-//! The API port, which serves gRPC and Docker's API to other machines over TLS 1.3. A caller
+//! The API port, which serves gRPC and the HTTP APIs to other machines over TLS 1.3. A caller
 //! authenticates with a session key or with a certificate issued by `--tls-ca`. Callers with other
 //! keys get a few seconds to log in, and those with none go to `public`. No remote caller is root.
 
@@ -21,7 +21,7 @@ use coffer_os::error_chain::chain;
 use futures_util::FutureExt as _;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use serde_json::json;
-use tokio::io::{AsyncWriteExt as _, copy, split};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, copy, split};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::AbortHandle;
@@ -31,7 +31,8 @@ use tokio_rustls::server::TlsStream;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::listener::{Connection, Proof, RemotePeer, Servers};
-use super::public::{PublicServer, Transport};
+use super::public::{self, PublicServer, Transport};
+use super::vault::{self, VaultServer};
 use crate::node::Daemon;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
@@ -48,14 +49,11 @@ const CONNECTIONS: Share = Share { total: 256, each: 128 };
 /// The limit on connections that have not authenticated or logged in yet. They are counted by
 /// source address.
 const HANDSHAKES: Share = Share { total: 256, each: 256 };
-/// The limit on connections without a client certificate, counted by source address. It is separate
-/// so that a fleet of ACME clients and people who are logging in do not evict each other.
-const PUBLIC: Share = Share { total: 512, each: 256 };
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
-const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + PUBLIC.total + 64;
+const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + public::CONNECTIONS_MAX + 64;
 /// The handshake timeout, as on the node port. An unauthenticated caller then gets the same time to
 /// log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
@@ -104,7 +102,6 @@ struct RemoteServer {
     slots: Arc<ConnectionSlots>,
     servers: Servers,
     public: PublicServer,
-    public_slots: Arc<ConnectionSlots>,
 }
 
 /// A connection after its handshake.
@@ -135,6 +132,7 @@ impl Remote {
         mut self,
         daemon: &Arc<Daemon>,
         servers: Servers,
+        vault: Arc<VaultServer>,
     ) -> RemoteServerGuard {
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let server = RemoteServer {
@@ -146,8 +144,7 @@ impl Remote {
             present: watch::Sender::new(None),
             slots: ConnectionSlots::new(CONNECTIONS),
             servers,
-            public: PublicServer::new(daemon),
-            public_slots: ConnectionSlots::new(PUBLIC),
+            public: PublicServer::new(daemon, vault),
         };
         // Open the port before the first local call can ask for its address.
         self.refresh(&server).await;
@@ -260,8 +257,8 @@ impl RemoteServer {
                 self.public.serve(stream, Transport::Plain, from.ip()).boxed()
             }
         };
-        slot = self.public_slots.take(from.ip());
-        slot.run_while_held(serving).await.ok();
+        drop(slot);
+        serving.await;
     }
 
     async fn serve_caller(
@@ -299,11 +296,19 @@ impl RemoteServer {
         if first != [TLS_HANDSHAKE_RECORD] {
             return Some(Arrival::Plain(stream));
         }
-        let stream = Box::new(timeout_at(deadline, self.acceptor.accept(stream)).await.ok()?.ok()?);
+        let mut stream =
+            Box::new(timeout_at(deadline, self.acceptor.accept(stream)).await.ok()?.ok()?);
         let Some(shown) = stream.get_ref().1.peer_certificates() else {
             return Some(Arrival::Anonymous(stream));
         };
         let visitor = RemoteCaller::of(shown, from, &self.daemon, self.present.subscribe()).await?;
+        // A Vault client may present a certificate that means nothing here, and rely on its token.
+        if matches!(visitor, RemoteCaller::Stranger(_))
+            && stream.get_ref().1.alpn_protocol() != Some(b"h2")
+            && vault::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
+        {
+            return Some(Arrival::Anonymous(stream));
+        }
         Some(Arrival::WithKey(stream, visitor))
     }
 }

@@ -37,7 +37,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -53,6 +53,10 @@ const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// A function that wraps a future so that it runs to completion, even if it is dropped.
 pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// The handler for paths below `/v1/`, which belong to Vault's API and can share a connection.
+pub type VaultApi =
+    Arc<dyn Fn(route::Incoming) -> BoxFuture<'static, Response<tonic::body::Body>> + Send + Sync>;
 
 /// This node's part in a cluster, as `/_ping` reports it.
 #[derive(Clone, Copy)]
@@ -81,6 +85,7 @@ pub struct Backend {
     pub lists: Arc<Semaphore>,
     /// Runs a multi-call change to completion, even if the client disconnects.
     pub protect: Protect,
+    pub vault: VaultApi,
 }
 
 /// Serves one connection until either side closes it.

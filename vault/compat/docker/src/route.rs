@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coffer_pki::url::percent_decoded;
+use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
@@ -36,6 +37,9 @@ const ENGINE_PATHS: &[&str] = &[
 ];
 
 pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Body> {
+    if request.uri().path().starts_with("/v1/") {
+        return (backend.vault)(request).await.map(|body| body.map_err(Into::into).boxed_unsync());
+    }
     let response =
         dispatch(backend, request).await.and_then(|response| response::reserved(backend, response));
     let mut response = response.unwrap_or_else(|refused| response::refused(&refused));

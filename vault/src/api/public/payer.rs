@@ -1,0 +1,52 @@
+//! Charges a connection's slot and CPU time to the sender of its latest request. That is an identity
+//! if the request had a valid token, and otherwise the source address.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_os::pace::Pace;
+use parking_lot::Mutex;
+
+use crate::api::connection_slots::ConnectionSlot;
+
+/// The key that one connection is currently charged to.
+pub(super) struct Payer(Mutex<LimitKey>);
+
+impl Payer {
+    pub(super) fn new(key: LimitKey) -> Self {
+        Self(Mutex::new(key))
+    }
+
+    /// Charges all further work to `key`.
+    pub(super) async fn switch_to(&self, key: LimitKey) {
+        let previous = std::mem::replace(&mut *self.0.lock(), key);
+        if previous != key {
+            // End the step that the previous key pays for.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Serves a connection with the payer's resources. Returns `None` if it loses its slot.
+    pub(super) async fn run<T>(
+        &self,
+        serving: impl Future<Output = T>,
+        resources_of: impl Fn(LimitKey) -> (ConnectionSlot, Pace),
+    ) -> Option<T> {
+        let mut serving = pin!(serving);
+        let mut charged = *self.0.lock();
+        let (mut slot, mut pace) = resources_of(charged);
+        poll_fn(|context| {
+            let key = *self.0.lock();
+            if key != charged {
+                (charged, (slot, pace)) = (key, resources_of(key));
+            }
+            if slot.poll(context).is_err() {
+                return Poll::Ready(None);
+            }
+            pace.poll(context, |context| serving.as_mut().poll(context)).map(Some)
+        })
+        .await
+    }
+}

@@ -1,0 +1,229 @@
+//! Connects Vault's HTTP API to the gate. This module determines who sent each request and limits
+//! the memory that it uses, and the `coffer-vault` crate translates it into calls.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody as _, to_bytes};
+use axum::http::Request;
+use axum::http::header::CONTENT_LENGTH;
+use axum::http::request::Parts;
+use axum::response::Response;
+use coffer_audit::{Record, RecordedCall};
+use coffer_core::access::{Rights, bearer_key};
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::command::Actor;
+use coffer_os::clock;
+use futures_util::{StreamExt as _, stream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+use tower::{Layer as _, ServiceExt as _};
+
+use super::authorize::{Gate, GateLayer};
+use super::dispatch::Dispatch;
+use super::listener::{Peer, Proof, REMOTE_UID};
+use super::public;
+use super::quota::Quotas;
+use crate::node::Daemon;
+
+/// The start of every path. Docker's paths start with `/v1.NN/`.
+pub(super) const PREFIX: &str = "/v1/";
+/// A response larger than this counts against its caller's quota, and is sent in parts of this size.
+const CHUNK_BYTES: usize = 16 << 10;
+/// The limits on discarding the body of a refused request.
+const DISCARD_BYTES_MAX: usize = 8 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The server for Vault's API, shared by the socket and the API port.
+pub(super) struct VaultServer {
+    daemon: Arc<Daemon>,
+    calls: Gate<Dispatch>,
+    requests: Quotas,
+    responses: Quotas,
+}
+
+impl VaultServer {
+    pub(super) fn new(daemon: &Arc<Daemon>) -> Arc<Self> {
+        Arc::new(Self {
+            daemon: Arc::clone(daemon),
+            calls: GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon))),
+            requests: Quotas::default(),
+            responses: Quotas::default(),
+        })
+    }
+
+    /// Returns the sender of a request, and removes its token. A token replaces the credentials of
+    /// the connection, even if it is invalid or has fewer rights.
+    pub(super) async fn identify(&self, head: &mut Parts, of: &Peer) -> Result<Peer, Status> {
+        let token = coffer_vault::take_token(&mut head.headers);
+        let address = of.address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        if coffer_vault::is_public(head.uri.path()) {
+            return Ok(Peer::remote(Proof::Anonymous, of.counted_as, address));
+        }
+        if token.is_none() && of.proof != Some(Proof::Anonymous) {
+            return Ok(of.clone());
+        }
+        let manager = self.daemon.manager()?;
+        let Some(key) = token.as_ref().and_then(|token| bearer_key(token)) else {
+            return Err(self.refuse(&Rights::default(), address, "missing or malformed token"));
+        };
+        let look_up = || {
+            let now = manager.now();
+            manager.consensus().with_state(|state| state.policy().rights_of_key(&key, now))
+        };
+        // The local state is enough to accept a token, because the gate checks every call again.
+        let mut rights = look_up();
+        if rights.require_login_from(address).is_err() {
+            // Another manager may have just issued or renewed the token.
+            Box::pin(manager.catch_up()).await?;
+            rights = look_up();
+        }
+        match (rights.identity(), rights.require_login_from(address)) {
+            (Some(identity), Ok(())) => {
+                Ok(Peer::remote(Proof::Key(key), LimitKey::Identity(identity.id), address))
+            }
+            (Some(_), Err(refused)) => Err(self.refuse(&rights, address, &refused.text)),
+            (None, _) => Err(self.refuse(&rights, address, "unknown or revoked token")),
+        }
+    }
+
+    /// Audits a request without a valid token. Only the audit record includes the reason.
+    fn refuse(&self, rights: &Rights, address: IpAddr, reason: &str) -> Status {
+        let code = i32::from(Code::Unauthenticated);
+        self.daemon.meters().calls.count(code);
+        let node = self.daemon.manager().ok().map(|manager| manager.node_id());
+        let actor = Actor { uid: REMOTE_UID, address: Some(address), node, ..Actor::CLUSTER };
+        let attribution = Attribution::of(rights, None, format!("Vault API: {reason}"));
+        let record = Record::new(clock::now(), actor, attribution);
+        let record = Record { outcome: code.unsigned_abs(), ..record };
+        // An aggregated record names one identity, so it must not count other callers' requests.
+        let key = rights.identity().map_or(LimitKey::Strangers, |it| LimitKey::Identity(it.id));
+        self.daemon.record_call(RecordedCall { record, key: Some(key) });
+        Status::unauthenticated("permission denied")
+    }
+
+    /// Responds to a request, given the result of `identify`.
+    pub(super) async fn respond(
+        &self,
+        sender: Result<Peer, Status>,
+        head: Parts,
+        body: Body,
+    ) -> Response {
+        let mut body = body.into_data_stream();
+        let response = async { self.call(sender?, head, &mut body).await }.await;
+        response.unwrap_or_else(|status| {
+            if !body.is_end_stream() {
+                tokio::spawn(timeout(DISCARD_TIMEOUT, discard(body)));
+            }
+            coffer_vault::error(&status)
+        })
+    }
+
+    async fn call(
+        &self,
+        sender: Peer,
+        head: Parts,
+        body: &mut BodyDataStream,
+    ) -> Result<Response, Status> {
+        let late = |_| Status::invalid_argument("the request body did not arrive in time");
+        let (body, _reserved) =
+            timeout(public::READ_TIMEOUT, self.receive(&sender, body)).await.map_err(late)??;
+        let key = sender.counted_as;
+        let calls = self.calls.clone().map_request(move |mut call: Request<tonic::body::Body>| {
+            call.extensions_mut().insert(sender.clone());
+            call
+        });
+        let (channel, request) =
+            (coffer_vault::Channel::new(calls), Request::from_parts(head, body));
+        self.meter(key, Box::pin(coffer_vault::respond(channel, request)).await).await
+    }
+
+    /// Reads a body, once the sender's quota has room for it.
+    async fn receive(
+        &self,
+        sender: &Peer,
+        body: &mut BodyDataStream,
+    ) -> Result<(Body, Option<OwnedSemaphorePermit>), Status> {
+        if body.is_end_stream() {
+            return Ok((Body::empty(), None));
+        }
+        let is_anonymous = sender.proof == Some(Proof::Anonymous);
+        let limit =
+            if is_anonymous { public::BODY_BYTES_MAX } else { coffer_vault::BODY_BYTES_MAX };
+        let too_large = || {
+            Status::out_of_range(format!(
+                "http: request body too large: the limit is {limit} bytes"
+            ))
+        };
+        let declared = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
+        let length = declared.filter(|length| *length <= limit).ok_or_else(too_large)?;
+        let reserved = self.requests.of(sender.counted_as).acquire_many_owned(kib(length)).await;
+        let mut bytes = Vec::new();
+        while let Some(part) = body.next().await {
+            let part =
+                part.map_err(|_| Status::invalid_argument("the request body is incomplete"))?;
+            if bytes.len() + part.len() > limit {
+                return Err(too_large());
+            }
+            bytes.extend_from_slice(&part);
+        }
+        Ok((bytes.into(), reserved.ok()))
+    }
+
+    /// Charges a large response to its caller until the client has read nearly all of it.
+    async fn meter(&self, key: LimitKey, response: Response) -> Result<Response, Status> {
+        let length = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+        if length <= CHUNK_BYTES {
+            return Ok(response);
+        }
+        let reserved =
+            self.responses.of(key).try_acquire_many_owned(kib(length)).map_err(|_| {
+                Status::resource_exhausted("too many unread responses: read or cancel some of them")
+            })?;
+        let (mut head, body) = response.into_parts();
+        let bytes = to_bytes(body, length).await.map_err(|it| Status::from_error(it.into()))?;
+        head.headers.insert(CONTENT_LENGTH, length.into());
+        let chunks = stream::unfold((bytes, reserved), async |(mut rest, reserved)| {
+            // Copy the chunk, because a slice would keep the whole response in memory.
+            let chunk = Bytes::copy_from_slice(&rest.split_to(rest.len().min(CHUNK_BYTES)));
+            (!chunk.is_empty()).then_some((Ok::<_, Infallible>(chunk), (rest, reserved)))
+        });
+        Ok(Response::from_parts(head, Body::from_stream(chunks)))
+    }
+
+    /// Returns the handler for a connection that also serves Docker's API.
+    pub(super) fn handler(self: Arc<Self>, peer: Peer) -> coffer_docker::VaultApi {
+        Arc::new(move |request| {
+            let (server, peer) = (Arc::clone(&self), peer.clone());
+            Box::pin(async move {
+                let (mut head, body) = request.into_parts();
+                let sender = server.identify(&mut head, &peer).await;
+                server.respond(sender, head, Body::new(body)).await.map(tonic::body::Body::new)
+            })
+        })
+    }
+}
+
+/// Returns whether the first bytes of a connection are a request to this API.
+pub(super) fn is_request(bytes: &[u8]) -> bool {
+    bytes.split(|byte| *byte == b' ').nth(1).is_some_and(|path| path.starts_with(PREFIX.as_bytes()))
+}
+
+fn kib(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX)
+}
+
+/// Discards a body. Closing a connection with unread bytes resets it, so the client would report a
+/// network error instead of the refusal.
+async fn discard(mut body: BodyDataStream) {
+    let mut bytes = 0;
+    while bytes < DISCARD_BYTES_MAX
+        && let Some(Ok(part)) = body.next().await
+    {
+        bytes += part.len();
+    }
+}
