@@ -119,6 +119,21 @@ impl Daemon {
         Ok(managers)
     }
 
+    /// Like `cluster`, with the API port on.
+    pub async fn cluster_with_api(
+        program: &Path,
+        parent: &Path,
+        count: u16,
+    ) -> io::Result<Vec<Self>> {
+        let mut managers = Self::cluster(program, parent, count).await?;
+        for manager in &mut managers {
+            manager.enable_remote_api().await?;
+        }
+        let leader = crate::failover::leader(&managers).await?;
+        managers.swap(0, leader);
+        Ok(managers)
+    }
+
     fn start(program: &Path, parent: &Path, number: u16) -> io::Result<Self> {
         let scratch = Scratch::new(parent, &format!("cofferd-{number}"))?;
         for name in ["state", "run"] {

@@ -1,15 +1,18 @@
-//! A minimal HTTP/1.1 client for the Unix socket of a Docker Engine or OpenBao.
+//! A minimal HTTP/1.1 client for Docker's and Vault's APIs.
 
 use std::io;
 use std::path::Path;
 
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufStream};
 use tokio::net::UnixStream;
+
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for T {}
 
 /// A connection that handles one request at a time.
 pub struct Engine {
-    stream: BufStream<UnixStream>,
+    stream: BufStream<Box<dyn Stream>>,
     prefix: &'static str,
     headers: String,
 }
@@ -20,8 +23,11 @@ fn invalid_response(what: &str) -> io::Error {
 
 impl Engine {
     pub async fn connect(socket: &Path) -> io::Result<Self> {
-        let stream = BufStream::new(UnixStream::connect(socket).await?);
-        Ok(Self { stream, prefix: "/v1.41", headers: String::new() })
+        Ok(Self::over(UnixStream::connect(socket).await?))
+    }
+
+    pub fn over(stream: impl AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static) -> Self {
+        Self { stream: BufStream::new(Box::new(stream)), prefix: "/v1.41", headers: String::new() }
     }
 
     /// Sets another API's path prefix, and header lines to send with each request.

@@ -22,6 +22,7 @@ pub mod renewing;
 pub mod rotating;
 pub mod signing;
 pub mod swarm;
+pub mod vault;
 pub mod wire;
 
 /// An error that aborts a benchmark.

@@ -20,7 +20,7 @@ use crate::reader::now_ns;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before the first renewal. A task's files are not switched in its first second.
-const SETTLE: Duration = Duration::from_secs(2);
+pub const SETTLE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs as the task, and logs the time at which each certificate is first seen.
@@ -76,17 +76,17 @@ pub async fn measure(
     Ok(latencies)
 }
 
-/// Waits until every task has seen a new certificate since `start_ns`, and returns the last time.
-async fn last_switch_ns(out: &Path, tasks: usize, start_ns: u128) -> Result<u128, Failure> {
+/// Waits until every task has seen a new value since `start_ns`, and returns the last time.
+pub async fn last_switch_ns(out: &Path, tasks: usize, start_ns: u128) -> Result<u128, Failure> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let logs = fs::read_dir(out)?.flatten().flat_map(|file| fs::read_to_string(file.path()));
-        let times = logs.filter_map(|log| log.lines().last()?.parse().ok());
+        let times = logs.filter_map(|log| log.lines().last()?.rsplit(' ').next()?.parse().ok());
         let times: Vec<u128> = times.filter(|at_ns| *at_ns > start_ns).collect();
         if times.len() == tasks {
             return Ok(times.into_iter().fold(start_ns, u128::max));
         }
     }
-    Err("a task did not see its certificate: is --dir outside /tmp, and open to all users?".into())
+    Err("a task did not see the new value: is --dir outside /tmp, and open to all users?".into())
 }

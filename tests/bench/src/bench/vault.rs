@@ -1,0 +1,156 @@
+//! HTTPS clients for Vault's API, and a three-node OpenBao cluster to compare Coffer with.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use coffer_pki::pem::pem_to_der;
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::Failure;
+use crate::daemon::Scratch;
+use crate::engine::Engine;
+
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// The nodes' API ports. Each node also uses the following port.
+const PORTS: [u16; 3] = [23_760, 23_762, 23_764];
+
+/// A cluster that serves Vault's API. Its first node is the leader.
+pub struct Servers {
+    pub addrs: Vec<String>,
+    pub pids: Vec<u32>,
+    pub token: String,
+    tls: TlsConnector,
+}
+
+impl Servers {
+    /// Creates an empty list of servers whose certificates chain to `ca`.
+    pub fn trusting(ca: &str) -> Result<Self, Failure> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(pem_to_der(ca)?.into_iter().map(Into::into));
+        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = Arc::new(config).into();
+        Ok(Self { addrs: Vec::new(), pids: Vec::new(), token: String::new(), tls })
+    }
+
+    pub async fn connect(&self, node: usize) -> io::Result<Engine> {
+        let tcp = TcpStream::connect(&self.addrs[node]).await?;
+        tcp.set_nodelay(true)?;
+        let stream = self.tls.connect(tcp.peer_addr()?.ip().into(), tcp).await?;
+        Ok(Engine::over(stream).for_api("/v1", format!("X-Vault-Token: {}\r\n", self.token)))
+    }
+
+    /// Sends a request, retrying while the cluster starts.
+    pub async fn set_up(&self, node: usize, path: &str, body: Value) -> io::Result<Value> {
+        let (start, body) = (Instant::now(), body.to_string());
+        loop {
+            let result = async { self.connect(node).await?.call("POST", path, &body).await }.await;
+            if result.is_ok() || start.elapsed() > STARTUP_TIMEOUT {
+                return result;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+}
+
+/// Three voters with Raft storage, TLS and a file audit device, and KV v2 at `secret/`.
+pub struct OpenBaoCluster {
+    pub servers: Servers,
+    children: Vec<Child>,
+    scratch: Scratch,
+}
+
+impl OpenBaoCluster {
+    /// Starts the cluster, and logs in with a token that may only use `secret/`.
+    pub async fn start(program: &Path, parent: &Path) -> Result<Self, Failure> {
+        let scratch = Scratch::new(parent, "openbao")?;
+        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+            -subj /CN=bao -keyout key.pem -out cert.pem -addext subjectAltName=IP:127.0.0.1 \
+            -addext basicConstraints=CA:FALSE";
+        let mut openssl = Command::new("openssl");
+        crate::packages::run(openssl.args(request.split(' ')).current_dir(scratch.path()))?;
+        let servers = Servers::trusting(&fs::read_to_string(scratch.path().join("cert.pem"))?)?;
+        let mut cluster = Self { servers, children: Vec::new(), scratch };
+        PORTS.into_iter().try_for_each(|port| cluster.spawn(program, port))?;
+        cluster.unseal().await?;
+        let servers = &mut cluster.servers;
+        servers.set_up(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
+        let policy = r#"path "secret/*" { capabilities = ["create", "update", "read", "list"] }"#;
+        servers.set_up(0, "/sys/policies/acl/bench", json!({ "policy": policy })).await?;
+        let login =
+            servers.set_up(0, "/auth/token/create", json!({ "policies": ["bench"] })).await?;
+        servers.token = login["auth"]["client_token"].as_str().ok_or("no token")?.to_owned();
+        Ok(cluster)
+    }
+
+    fn spawn(&mut self, program: &Path, port: u16) -> io::Result<()> {
+        let (home, addr) =
+            (self.scratch.path().join(port.to_string()), format!("127.0.0.1:{port}"));
+        fs::create_dir(&home)?;
+        let (first, cluster_port) = (PORTS[0], port + 1);
+        let config = format!(
+            r#"storage "raft" {{
+                path = "."
+                retry_join {{
+                    leader_api_addr = "https://127.0.0.1:{first}"
+                    leader_ca_cert_file = "../cert.pem"
+                }}
+            }}
+            listener "tcp" {{
+                address = "{addr}"
+                tls_cert_file = "../cert.pem"
+                tls_key_file = "../key.pem"
+            }}
+            audit "file" "file" {{
+                options {{ file_path = "audit.log" }}
+            }}
+            api_addr = "https://{addr}"
+            cluster_addr = "https://127.0.0.1:{cluster_port}""#
+        );
+        fs::write(home.join("config.hcl"), config)?;
+        let (mut command, log) = (Command::new(program), fs::File::create(home.join("log"))?);
+        command.args(["server", "-config=config.hcl"]).current_dir(home);
+        let child = command.stdout(Stdio::null()).stderr(log).spawn()?;
+        self.servers.addrs.push(addr);
+        self.servers.pids.push(child.id());
+        self.children.push(child);
+        Ok(())
+    }
+
+    /// Initializes and unseals the nodes, and waits until all are voters and auditing is on.
+    async fn unseal(&mut self) -> Result<(), Failure> {
+        let (servers, start) = (&mut self.servers, Instant::now());
+        let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
+        let keys = servers.set_up(0, "/sys/init", shares).await?;
+        servers.token = keys["root_token"].as_str().ok_or("no root token")?.to_owned();
+        for node in 0..PORTS.len() {
+            servers.set_up(node, "/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
+        }
+        while start.elapsed() < STARTUP_TIMEOUT {
+            let mut leader = servers.connect(0).await?;
+            let raft = leader.call("GET", "/sys/storage/raft/configuration", "").await?;
+            let members = raft["data"]["config"]["servers"].as_array().into_iter().flatten();
+            if members.filter(|member| member["voter"] == true).count() == PORTS.len()
+                && leader.call("GET", "/sys/audit", "").await?["data"]["file/"].is_object()
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Err("timed out waiting for OpenBao's voters and audit device".into())
+    }
+}
+
+impl Drop for OpenBaoCluster {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+}
