@@ -170,6 +170,7 @@ mod tests {
         assert!(repeats.is_empty());
     }
 
+    // Covers case 55 in docs/attacks.md.
     #[test]
     fn queries_cannot_turn_every_repeat_into_a_record() {
         let (mut repeats, mut written) = (Repeats::default(), 0);

@@ -1,1 +1,163 @@
-//! Tests of transport.
+//! Tests how Vault's API identifies and limits its callers, and how repeated reads are audited.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::thread;
+
+use coffer_tests::http::http_get;
+use coffer_tests::vault_api::{Client, api_addr, bao, nodes, token};
+use coffer_tests::{Node, Run, cluster, wait_until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::access::people::as_root;
+
+const PATH: &str = "coffer/data/shop-db";
+
+/// Creates the secret at `PATH`, and returns a client that may only read it.
+fn reader(node: &Node) -> Client {
+    node.secret("shop-db", b"value");
+    Client::of(node).with_token(&token(node, "app", "reader", "shop-*"))
+}
+
+/// Returns the count in each of a caller's records in the log of reads.
+fn read_counts(node: &Node, who: &str) -> Vec<u64> {
+    let lines = as_root(node, &format!("audit --who {who} -n 1000 --format json"));
+    let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    records.filter(|it| it["Log"] == "reads").map(|it| it["Times"].as_u64().unwrap()).collect()
+}
+
+#[test]
+fn token_replaces_the_rights_of_the_connection() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    let (app, root) = (reader(&node), Client::socket(&node));
+    node.secret("bank-db", b"other");
+    let far = "access token create -qy far --role reader --names shop-* --from 192.0.2.0/24";
+    let far = as_root(&node, far);
+    for (client, without_token) in [(root, 200), (app.without_token(), 403)] {
+        let mut connection = client.connect().unwrap();
+        for (sent, path, status) in [
+            (app.token(), PATH, 200),
+            (app.token(), "coffer/data/bank-db", 403),
+            (None, PATH, without_token),
+            (Some("wrong"), PATH, 403),
+            (Some("wr\u{f6}ng"), PATH, 403),
+            (Some(far.trim()), PATH, 403),
+            (Some("wrong"), "sys/health", 200),
+        ] {
+            connection.client = sent.map_or(client.clone(), |sent| client.with_token(sent));
+            let reply = connection.send("GET", path, b"").unwrap();
+            assert_eq!(reply.status, status, "{} {sent:?} {path}: {reply:?}", client.url());
+        }
+    }
+    let refused = as_root(&node, "audit --who far --format json");
+    assert!(refused.contains("may not be used from") && !refused.contains(far.trim()), "{refused}");
+    let plain = http_get(&api_addr(&node), &format!("/v1/{PATH}"));
+    assert!(plain.status == 400 && plain.body.contains("requires TLS"), "{plain:?}");
+}
+
+#[test]
+fn go_client_with_an_unrelated_certificate_uses_its_token() {
+    let (Some([node]), Some(bao)) = (nodes(), bao()) else { return };
+    let _daemon = node.start_cluster();
+    let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
+    let mut command = reader(&node).command(bao);
+    for (name, pem) in [("CERT", pair.cert.pem()), ("KEY", pair.signing_key.serialize_pem())] {
+        command.env(format!("VAULT_CLIENT_{name}"), node.scratch().file(name, pem.as_bytes()));
+    }
+    command.args(["kv", "get", "-field=value", "coffer/shop-db"]);
+    assert_eq!(Run::of(&mut command, b"").assert_ok(), "value");
+}
+
+// Covers case 53 in docs/attacks.md.
+#[test]
+fn only_a_valid_token_allows_a_large_body() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    let (admin, body) = (Client::admin(&node), json!({ "data": { "a": "x".repeat(400_000) } }));
+    admin.post("secret/data/large", &body).expect(200);
+    assert_eq!(admin.get("secret/data/large").data()["data"], body["data"]);
+    admin.with_token("wrong").post("secret/data/large", &body).expect(403);
+    admin.post("auth/approle/login", &body).refused(413, "request body too large");
+}
+
+// Covers case 53 in docs/attacks.md.
+#[test]
+fn strangers_cannot_evict_a_connection_with_a_token() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    let mut connection = reader(&node).connect().unwrap();
+    let mut strangers = Vec::new();
+    for _ in 0..300 {
+        connection.send("GET", PATH, b"").unwrap().expect(200);
+        let mut stranger = TcpStream::connect(api_addr(&node)).unwrap();
+        stranger.write_all(b"GET /").and(stranger.set_nonblocking(true)).unwrap();
+        strangers.push(stranger);
+    }
+    wait_until("the oldest stranger is evicted", || {
+        !strangers[0].read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    });
+    connection.send("GET", PATH, b"").unwrap().expect(200);
+}
+
+// Covers case 55 in docs/attacks.md.
+#[test]
+fn repeated_reads_are_counted_and_still_authorized() {
+    let Some([node]) = nodes() else { return };
+    let daemon = node.start_cluster();
+    let app = reader(&node);
+    let poll = || {
+        let mut connection = app.connect().unwrap();
+        (0..5).for_each(|_| drop(connection.send("GET", PATH, b"").unwrap().data()));
+    };
+    thread::scope(|scope| (0..64).for_each(|_| drop(scope.spawn(poll))));
+    // Signing the log's head also writes the count so far, so there can be a few records.
+    let counts = read_counts(&node, "app");
+    assert!(counts.len() < 6 && counts.iter().sum::<u64>() == 320, "{counts:?}");
+    let readers = as_root(&node, "audit reads shop-db");
+    assert!(readers.lines().any(|it| it.contains("app") && it.contains(" 320 ")), "{readers}");
+
+    Client::socket(&node).post(PATH, &json!({ "data": { "value": "new" } })).expect(200);
+    assert_eq!(app.get(PATH).data()["data"]["value"], "new");
+    // Another binding keeps the gate open, so only the check on the secret itself can refuse.
+    token(&node, "app", "reader", "other-*");
+    token(&node, "app", "auditor", "*");
+    as_root(&node, "access revoke app reader shop-*");
+    app.get(PATH).expect(403);
+
+    (0..6).for_each(|_| drop(as_root(&node, "secret read shop-db")));
+    daemon.stop();
+    let _daemon = node.start();
+    let counts = read_counts(&node, "root");
+    assert!(counts.len() < 6 && counts.iter().sum::<u64>() == 6, "{counts:?}");
+}
+
+// Covers case 55 in docs/attacks.md.
+#[test]
+fn follower_never_judges_a_token_by_stale_state() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = cluster::form(&nodes);
+    let leader = cluster::leader(&nodes.each_ref());
+    let follower = (leader + 1) % 3;
+    let (app, daemon) = (reader(&nodes[follower]), daemons.remove(follower));
+    let mut connection = app.connect().unwrap();
+    connection.send("GET", PATH, b"").unwrap().expect(200);
+
+    daemon.signal(Signal::STOP);
+    connection.client = app.with_token(&token(&nodes[leader], "late", "reader", "shop-*"));
+    daemon.signal(Signal::CONT);
+    connection.send("GET", PATH, b"").unwrap().expect(200);
+    daemon.signal(Signal::STOP);
+    as_root(&nodes[leader], "access suspend late");
+    daemon.signal(Signal::CONT);
+    connection.send("GET", PATH, b"").unwrap().expect(403);
+
+    daemons.into_iter().for_each(|other| other.kill());
+    let suspended = connection.client;
+    thread::scope(|scope| {
+        for (client, path) in [(&app, PATH), (&app, "coffer/data/shop-none"), (&suspended, PATH)] {
+            scope.spawn(move || client.get(path).expect(503));
+        }
+    });
+}
