@@ -76,7 +76,7 @@ impl ContextName {
         if text == LOCAL {
             return Err(ContextError::BuiltIn);
         }
-        SecretName::parse(text).map(|_| Self(text.to_owned())).map_err(|_| ContextError::Name)
+        SecretName::parse_plain(text).map(|_| Self(text.to_owned())).map_err(|_| ContextError::Name)
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -329,7 +329,8 @@ pub fn name(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(name) = SecretName::parse(text) {
         assert_eq!(name.as_str(), text);
-        assert!(!text.contains('/') && !text.starts_with('.'), "{text:?}");
+        assert!(!text.split('/').any(|part| matches!(part, "" | "." | "..")), "{text:?}");
+        assert!(!text.contains(['\0', '\n', '*', '%', '\'']), "{text:?}");
     }
     if let Ok(name) = ServiceName::parse(text) {
         assert_eq!(name.as_str(), text);

@@ -1,13 +1,17 @@
 //! Object names. Each kind has one validation rule, which is checked once on input.
 //!
-//! Names are compared case-insensitively, but keep their case for display.
+//! Names are compared case-insensitively, but keep their case for display. The exception is a path,
+//! the name of a secret or config that contains `/`, which is case-sensitive.
+
+mod path;
 
 use std::fmt;
 use std::sync::Arc;
 
+pub use self::path::{PATH_BYTES_MAX, PathError, RESERVED_MOUNTS, SEGMENT_BYTES_MAX};
 use crate::limits::{NAME_BYTES_MAX, SERVICE_NAME_BYTES_MAX, TARGET_BYTES_MAX, TARGET_DEPTH_MAX};
 
-/// An error for an invalid name. The messages match Swarm's.
+/// An error for an invalid name. Except for paths, the messages match Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("name must be provided")]
@@ -16,6 +20,8 @@ pub enum NameError {
         "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]"
     )]
     NotASecretName,
+    #[error("invalid name: {0}")]
+    Path(PathError),
     #[error("meta: name must be provided")]
     ServiceMissing,
     #[error("name must be valid as a DNS name component")]
@@ -29,8 +35,17 @@ pub enum NameError {
 pub struct SecretName(Arc<str>);
 
 impl SecretName {
-    /// Parses a name according to Swarm's rules.
+    /// Parses a plain name or a path.
     pub fn parse(text: &str) -> Result<Self, NameError> {
+        if !text.contains('/') {
+            return Self::parse_plain(text);
+        }
+        path::check(text).map_err(NameError::Path)?;
+        Ok(Self(text.into()))
+    }
+
+    /// Parses a plain name, which follows Swarm's rules.
+    pub fn parse_plain(text: &str) -> Result<Self, NameError> {
         if text.is_empty() {
             return Err(NameError::Missing);
         }
@@ -41,13 +56,28 @@ impl SecretName {
         if fits { Ok(Self(text.into())) } else { Err(NameError::NotASecretName) }
     }
 
-    /// Returns the lowercase form used for comparison. Shares the string if it is already
-    /// lowercase.
+    /// Returns whether the name is a path rather than a plain name.
+    pub fn is_path(&self) -> bool {
+        self.0.contains('/')
+    }
+
+    /// Returns the first segment of a path, or `None` for a plain name.
+    pub fn mount(&self) -> Option<&str> {
+        self.0.split_once('/').map(|(mount, _)| mount)
+    }
+
+    /// Returns the last segment of a path, or all of a plain name.
+    pub fn last_segment(&self) -> &str {
+        self.0.rsplit_once('/').map_or(&self.0, |(_, last)| last)
+    }
+
+    /// Returns the form used for comparison. Shares the string if possible.
     pub fn folded(&self) -> Folded {
-        if self.0.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        let is_path = self.is_path();
+        if !is_path && self.0.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Folded::of(&self.0);
         }
-        Folded(Arc::clone(&self.0))
+        Folded { is_path, text: Arc::clone(&self.0) }
     }
 
     /// Returns the name in its original case.
@@ -93,26 +123,50 @@ fn starts_and_ends(text: &str, fits: impl Fn(u8) -> bool) -> bool {
     bytes.first().copied().is_some_and(&fits) && bytes.last().copied().is_some_and(&fits)
 }
 
-/// A lowercase name, used for comparison. Clones share the string, because persistent maps clone
-/// their keys on every change.
+/// A name in the form used for comparison: a lowercase plain name, or an unchanged path. Clones
+/// share the string, because persistent maps clone their keys on every change.
+///
+/// All plain names sort before all paths, so that the names that match a pattern are contiguous.
+/// Otherwise `shop-a/x` would interrupt the range of `shop-*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Folded(Arc<str>);
+pub struct Folded {
+    is_path: bool,
+    text: Arc<str>,
+}
 
 impl Folded {
-    /// Lowercases any string. An invalid name simply matches nothing.
+    /// Lowercases any string that has no `/`. An invalid name simply matches nothing.
     pub fn of(text: &str) -> Self {
-        let is_folded = text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
-        if is_folded { Self(text.into()) } else { Self(text.to_lowercase().into()) }
+        let is_path = text.contains('/');
+        let is_folded =
+            is_path || text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
+        Self { is_path, text: if is_folded { text.into() } else { text.to_lowercase().into() } }
+    }
+
+    /// Returns the lower bound of the paths that start with `prefix`, which need not contain `/`.
+    pub fn first_path(prefix: &str) -> Self {
+        Self { is_path: true, text: prefix.into() }
+    }
+
+    /// Returns whether this name starts with `prefix`, and both are paths or both are plain.
+    pub fn starts_with(&self, prefix: &Self) -> bool {
+        self.is_path == prefix.is_path && self.text.starts_with(&*prefix.text)
     }
 
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
+    }
+}
+
+impl fmt::Display for Folded {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.text)
     }
 }
 
 /// An object with a unique name.
 pub trait Named {
-    /// Returns the name in lowercase, for comparison.
+    /// Returns the name in the form used for comparison.
     fn folded(&self) -> Folded;
 }
 
@@ -206,7 +260,7 @@ macro_rules! shown {
         }
     )*};
 }
-shown!(SecretName, ServiceName, Folded, Target, VariableName);
+shown!(SecretName, ServiceName, Target, VariableName);
 
 #[cfg(test)]
 mod tests {
@@ -238,7 +292,7 @@ mod tests {
             "\u{e4}",
             too_long.as_str(),
         ] {
-            assert_eq!(SecretName::parse(bad), Err(NameError::NotASecretName), "{bad:?}");
+            assert_eq!(SecretName::parse_plain(bad), Err(NameError::NotASecretName), "{bad:?}");
         }
         assert_eq!(SecretName::parse(""), Err(NameError::Missing));
     }

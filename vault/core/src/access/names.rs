@@ -1,5 +1,5 @@
 //! Name patterns for bindings, and the names of identities and groups. Both are converted to
-//! lowercase when they are parsed.
+//! lowercase when they are parsed, except for patterns that contain `/`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use crate::id::ObjectId;
 use crate::limits::{CLAIM_BYTES_MAX, ISSUER_NAME_BYTES_MAX, NAME_BYTES_MAX};
 use crate::name::SecretName;
 
-/// A lowercase name pattern: `*`, a single name, or a prefix ending in `-`, `_` or `.` followed by
-/// `*`.
+/// A name pattern: `*`, a single name or path, a prefix of plain names that ends in `-*`, `_*` or
+/// `.*`, or a subtree of paths that ends in `/*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Names(Arc<str>);
 
 /// An error for an invalid name pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected '*', a single name, or a prefix that ends in '-', '_' or '.' followed by '*': use 'shop-*', not 'shop*', which would also match 'shopping'"
+    "expected '*', a single name, or a prefix that ends in '-', '_' or '.' followed by '*': use 'shop-*', not 'shop*', which would also match 'shopping'; for paths, use a single path or a subtree such as 'prod/shop/*', outside sys/, auth/, pki/, identity/, cubbyhole/ and coffer/"
 )]
 pub struct NamesError;
 
@@ -29,19 +29,27 @@ impl Names {
     /// Parses a name pattern.
     pub fn parse(text: &str) -> Result<Self, NamesError> {
         let is_name = |text: &str| SecretName::parse(text).is_ok();
+        let is_path = text.contains('/');
+        let separators: &[char] = if is_path { &['/'] } else { &['-', '_', '.'] };
         let fits = match text.strip_suffix('*') {
             Some("") => true,
-            Some(prefix) => prefix.ends_with(['-', '_', '.']) && is_name(&format!("{prefix}a")),
+            Some(prefix) => prefix.ends_with(separators) && is_name(&format!("{prefix}a")),
             None => is_name(text),
         };
-        if fits { Ok(Self(text.to_ascii_lowercase().into())) } else { Err(NamesError) }
+        if !fits {
+            return Err(NamesError);
+        }
+        Ok(Self(if is_path { text.into() } else { text.to_ascii_lowercase().into() }))
     }
 
     /// Returns the patterns that no other pattern covers, sorted and without duplicates.
     pub(crate) fn widest(all: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut all: Vec<_> = all.collect();
-        // After sorting, each pattern directly precedes the ones it covers.
-        all.sort_by(|one, other| one.prefix().cmp(other.prefix()));
+        // After sorting, each pattern directly precedes the ones it covers. The order is that of
+        // `Folded`.
+        all.sort_by(|one, other| {
+            (one.is_path(), one.prefix()).cmp(&(other.is_path(), other.prefix()))
+        });
         all.dedup_by(|next, kept| kept.covers(next.as_str()));
         all
     }
@@ -51,15 +59,21 @@ impl Names {
         &*self.0 == "*"
     }
 
+    /// Returns whether this pattern matches only paths.
+    pub fn is_path(&self) -> bool {
+        self.0.contains('/')
+    }
+
     /// Returns the pattern without its trailing `*`.
     pub fn prefix(&self) -> &str {
         self.0.strip_suffix('*').unwrap_or(&self.0)
     }
 
-    /// Returns whether this pattern matches a name, ignoring case. If `other` is itself a pattern,
-    /// returns whether all of its names match.
+    /// Returns whether this pattern matches a name. Case matters only in paths. If `other` is
+    /// itself a pattern, returns whether all of its names match.
     pub fn covers(&self, other: &str) -> bool {
         let (compared, own) = match self.0.strip_suffix('*') {
+            Some("") => return true,
             Some(prefix) => (other.get(..prefix.len()), prefix),
             None => (Some(other), &*self.0),
         };
@@ -69,9 +83,11 @@ impl Names {
         }
         // Compare from the end to find a mismatch sooner, because a caller's names tend to share a
         // prefix.
-        let is_same = |(one, own): (u8, u8)| one.to_ascii_lowercase() == own;
+        let is_same = |(one, own): (u8, u8)| one == own || one.to_ascii_lowercase() == own;
         compared.is_some_and(|compared| {
-            compared.len() == own.len() && compared.bytes().zip(own.bytes()).rev().all(is_same)
+            compared.len() == own.len()
+                && compared.bytes().zip(own.bytes()).rev().all(is_same)
+                && (!other.contains('/') || self.is_path() && compared == own)
         })
     }
 
@@ -108,7 +124,7 @@ impl SubjectName {
             let fits = (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
             return fits.then(|| Self(format!("{issuer}:{group}").into())).ok_or(SubjectNameError);
         }
-        let fits = name == SOCKET_GROUP || name != "root" && SecretName::parse(&name).is_ok();
+        let fits = name == SOCKET_GROUP || name != "root" && SecretName::parse_plain(&name).is_ok();
         if fits { Ok(Self(name.into())) } else { Err(SubjectNameError) }
     }
 
@@ -166,7 +182,7 @@ impl IssuerName {
     pub fn parse(text: &str) -> Result<Self, IssuerNameError> {
         let name = text.to_ascii_lowercase();
         let is_short = name.len() <= ISSUER_NAME_BYTES_MAX;
-        let fits = is_short && name != "local" && SecretName::parse(&name).is_ok();
+        let fits = is_short && name != "local" && SecretName::parse_plain(&name).is_ok();
         if fits { Ok(Self(name.into())) } else { Err(IssuerNameError) }
     }
 
@@ -217,6 +233,26 @@ mod tests {
     }
 
     #[test]
+    fn plain_and_path_patterns_match_separate_names() {
+        for (pattern, inside, outside) in [
+            ("shop-*", "Shop-a", ["shop-a/x", "shop-/x", "shop-a/*"]),
+            ("a/b/*", "a/b/C/d", ["a/b", "a/bc/d", "a/B/c"]),
+            ("a/B", "a/B", ["a/b", "A/B", "a/B/c"]),
+        ] {
+            let names = Names::parse(pattern).unwrap();
+            assert!(names.covers(inside) && Names::all().covers(inside), "{pattern}");
+            assert!(!outside.iter().any(|name| names.covers(name)), "{pattern}");
+        }
+        for wrong in ["/*", "a/", "a/b*", "a/b-*", "a/*/b", "a/../*", "coffer/*", "coffer/a"] {
+            assert_eq!(Names::parse(wrong), Err(NamesError), "{wrong}");
+        }
+        let all = ["a-b/c", "a-c", "a-b/*", "a-*", "b"].map(|text| Names::parse(text).unwrap());
+        let widest = Names::widest(all.into_iter());
+        assert!(widest.iter().map(Names::as_str).eq(["a-*", "b", "a-b/*"]));
+        assert!(SubjectName::parse("a/b").is_err() && IssuerName::parse("a/b").is_err());
+    }
+
+    #[test]
     fn subject_names_fold_case_and_reject_root_and_patterns() {
         assert_eq!(SubjectName::parse("Alice"), SubjectName::parse("alice"));
         assert!(SubjectName::parse("TLS-CA").unwrap().is_built_in());
@@ -242,7 +278,7 @@ mod tests {
         for length in 0..5 {
             let longest = texts.iter().filter(|text| text.len() == length);
             let longer =
-                longest.flat_map(|text| "ab-*".chars().map(move |one| format!("{text}{one}")));
+                longest.flat_map(|text| "ab-/*".chars().map(move |one| format!("{text}{one}")));
             texts.extend(longer.collect::<Vec<_>>());
         }
         let names: Vec<_> = texts.iter().filter(|text| SecretName::parse(text).is_ok()).collect();

@@ -131,8 +131,10 @@ impl CertificateGrant {
 
     /// Checks the rules that do not depend on the rest of the spec, and returns the grant.
     pub fn checked(&self) -> Result<&Self, CertificateGrantError> {
-        SecretName::parse(&self.target).map_err(|_| CertificateGrantError::Target)?;
-        if SecretName::parse(&self.profile).is_err() || self.profile.contains(char::is_uppercase) {
+        SecretName::parse_plain(&self.target).map_err(|_| CertificateGrantError::Target)?;
+        if SecretName::parse_plain(&self.profile).is_err()
+            || self.profile.contains(char::is_uppercase)
+        {
             return Err(CertificateGrantError::Profile);
         }
         let (target, count) =

@@ -71,7 +71,7 @@ impl Profile {
 
     /// Parses a profile's name. An empty one means `default`.
     pub fn parse_name(text: &str) -> Result<String, AccessRefusal> {
-        match SecretName::parse(text) {
+        match SecretName::parse_plain(text) {
             Ok(_) => Ok(text.to_ascii_lowercase()),
             Err(_) if text.is_empty() => Ok(DEFAULT_PROFILE.to_owned()),
             Err(_) => {
