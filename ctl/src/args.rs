@@ -25,6 +25,7 @@ mod settings;
 mod stack;
 mod stream;
 mod token;
+pub(crate) mod transfer;
 mod unsupported;
 mod value;
 mod volume;

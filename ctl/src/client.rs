@@ -20,6 +20,7 @@ mod services;
 mod socket;
 mod streams;
 mod tokens;
+mod trash;
 mod trust;
 mod waiting;
 mod workload;
@@ -420,6 +421,7 @@ fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
 fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
     v1::SwarmSettings {
         task_history_limit: args.task_history_limit,
+        keep_deleted_secs: args.keep_deleted,
         cert_expiry_secs: args.cert_expiry,
         api: args.has_api_settings().then(|| v1::ApiPortChange {
             addr: args.api_addr.clone(),

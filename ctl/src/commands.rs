@@ -36,6 +36,7 @@ pub(crate) mod versioned;
 mod volume;
 
 use coffer_core::secret::Class;
+use coffer_core::state::Transfer;
 
 use crate::args::{
     BackupCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand, SecretCommand,
@@ -55,6 +56,15 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
         Command::Secret(SecretCommand::Shared(command)) => {
             Box::pin(versioned::run(&host()?, Class::Secret, command)).await
+        }
+        Command::Secret(SecretCommand::Undelete { prefix, references }) => {
+            Box::pin(versioned::trash::undelete(&host()?, prefix, &references)).await
+        }
+        Command::Secret(SecretCommand::Mv(args)) => {
+            Box::pin(versioned::transfer::run(&host()?, Transfer::Move, args)).await
+        }
+        Command::Secret(SecretCommand::Cp(args)) => {
+            Box::pin(versioned::transfer::run(&host()?, Transfer::Copy, args)).await
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,

@@ -42,6 +42,7 @@ use coffer_manager::controllers::scheduler::Scheduler;
 use coffer_manager::controllers::secret_drivers::SecretDrivers;
 use coffer_manager::controllers::secret_rollout::SecretRollout;
 use coffer_manager::controllers::stored_certificates::StoredCertificates;
+use coffer_manager::controllers::trash_expiry::TrashExpiry;
 use coffer_manager::controllers::workload_ca::WorkloadCa;
 use coffer_manager::controllers::{self, data_key_rotation, manager_address};
 use coffer_manager::meters::Meters;
@@ -359,6 +360,7 @@ impl Daemon {
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(WorkloadCa::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(TrashExpiry, Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
         tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));

@@ -48,9 +48,9 @@ pub(crate) enum BackupCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Restore a cluster from a backup onto this node
+    /// Restore a cluster or single secrets from a backup
     #[command(
-        after_help = "This node must not be part of a cluster. The whole backup is verified before anything is written. This node becomes the only manager, the join tokens are rotated, and other nodes must rejoin.\n\nExample:\n  coffer backup restore -i key.txt --advertise-addr 10.0.0.1 coffer-1.age"
+        after_help = "Without --only, this node must not be part of a cluster. The whole backup is verified before anything is written. This node becomes the only manager, the join tokens are rotated, and other nodes must rejoin.\n\nExamples:\n  coffer backup restore -i key.txt --advertise-addr 10.0.0.1 coffer-1.age\n  coffer backup restore -i key.txt --only db-password coffer-1.age"
     )]
     Restore {
         #[command(flatten)]
@@ -58,6 +58,9 @@ pub(crate) enum BackupCommand {
         /// Address advertised to other nodes (IP or IP:PORT)
         #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
         advertise_addr: String,
+        /// Restore only this secret's value into the running cluster, as a new version (repeatable)
+        #[arg(long, value_name = "NAME", conflicts_with = "advertise_addr")]
+        only: Vec<String>,
         /// Backup file, or '-' for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
@@ -107,6 +110,10 @@ pub(crate) struct SwarmSettingsArgs {
     /// Number of tasks to keep per replica, including the current one: 0 to 100 (initially 5)
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) task_history_limit: Option<i64>,
+    /// How long removed secrets can be undeleted, such as 30d, or 0 to destroy them at once
+    /// (initially 7d). Also applies to secrets that are already deleted
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) keep_deleted: Option<u64>,
     /// Address on which every manager serves logins, Docker's API and ACME: IP:PORT (typically
     /// 0.0.0.0:2376), a PORT on its advertised address, or 'none' (initially none). Requires root
     #[arg(long, value_name = "ADDR")]
@@ -120,7 +127,10 @@ pub(crate) struct SwarmSettingsArgs {
 impl SwarmSettingsArgs {
     /// Returns whether no setting was specified.
     pub(crate) fn is_empty(&self) -> bool {
-        self.cert_expiry.is_none() && self.task_history_limit.is_none() && !self.has_api_settings()
+        self.cert_expiry.is_none()
+            && self.keep_deleted.is_none()
+            && self.task_history_limit.is_none()
+            && !self.has_api_settings()
     }
 
     pub(crate) fn has_api_settings(&self) -> bool {

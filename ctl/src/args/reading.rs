@@ -3,10 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use coffer_core::name::VariableName;
 use coffer_core::secret::fields::FieldName;
 
+use super::transfer::TransferArgs;
 use super::{ValueCommand, parse_filter};
 
 /// The subcommands shared with `coffer config`, plus `read`.
@@ -14,6 +16,28 @@ use super::{ValueCommand, parse_filter};
 pub(crate) enum SecretCommand {
     #[command(flatten)]
     Shared(ValueCommand),
+    /// Restore removed secrets with all their versions
+    #[command(
+        after_help = "Requires the 'write' permission. Fails if the name is in use again.\n\nExamples:\n  coffer secret undelete db-password\n  coffer secret undelete --prefix prod/shop/"
+    )]
+    Undelete {
+        /// Restore all deleted secrets whose names start with PREFIX
+        #[arg(long, conflicts_with = "references", value_parser = NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
+        /// Name or full ID, as shown by 'ls --deleted'. A name selects the secret removed last
+        #[arg(value_name = "NAME", required_unless_present = "prefix")]
+        references: Vec<String>,
+    },
+    /// Rename a secret without restarting its tasks
+    #[command(
+        after_help = "Grants follow the secret and keep their file names. Requires 'read', 'use' and 'remove' on the secret, and 'write' on the new name.\n\nExample:\n  coffer secret mv db-password prod/shop/db"
+    )]
+    Mv(TransferArgs),
+    /// Copy a secret's current value to a new secret
+    #[command(
+        after_help = "The value does not leave the managers. Requires 'read' and 'use' on the secret, and 'write' on the new name.\n\nExample:\n  coffer secret cp prod/shop/license staging/shop/license"
+    )]
+    Cp(TransferArgs),
     /// Write a secret's value to a pipe or file
     #[command(
         after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read db-password --show      # print to the terminal"

@@ -17,6 +17,9 @@ const LENGTH_DEFAULT: &str = "32";
 /// The part of the `edit` help that does not apply to configs.
 const SECRET_EDIT_HELP: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
 
+/// The part of the `rm` help that does not apply to configs.
+const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer swarm update --keep-deleted'.\n\n";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
     /// Create a secret from a file or standard input
@@ -32,6 +35,9 @@ pub(crate) enum ValueCommand {
         after_help = "Example:\n  coffer secret ls -f label=env=prod"
     )]
     Ls {
+        /// List removed secrets that can still be undeleted
+        #[arg(long)]
+        deleted: bool,
         /// Filter by 'id=PREFIX', 'name=PREFIX', 'label=key' or 'label=key=value'
         #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_filter)]
         filters: Vec<(String, String)>,
@@ -55,8 +61,12 @@ pub(crate) enum ValueCommand {
         references: Vec<String>,
     },
     /// Remove one or more secrets with all their versions
-    #[command(visible_alias = "remove", after_help = "Example:\n  coffer secret rm db-password")]
+    #[command(visible_alias = "remove", after_help = format!("{SECRET_RM_HELP}Example:\n  coffer secret rm db-password"))]
     Rm {
+        /// Destroy the secret now. If it was already removed, destroy the deleted secrets of that
+        /// name
+        #[arg(long)]
+        purge: bool,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
@@ -274,6 +284,7 @@ pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
 /// Replacements that turn the secret help into the config help.
 const REPLACEMENTS: &[(&str, &str)] = &[
     (SECRET_EDIT_HELP, ""),
+    (SECRET_RM_HELP, ""),
     // Only secrets can be prompted for or generated.
     ("\n  coffer secret create db-password                 # prompt for the value", ""),
     ("\n  coffer secret create db-password --generate      # use a random password", ""),
@@ -325,7 +336,7 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
             if let Some(help) = typed.get_help().map(reworded) {
                 typed = typed.help(help);
             }
-            if typed.get_id() == "generate" {
+            if ["generate", "deleted", "purge"].contains(&typed.get_id().as_str()) {
                 typed = typed.hide(true);
             }
             let names = typed.get_value_names().and_then(|names| names.first());

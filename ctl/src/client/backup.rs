@@ -135,7 +135,7 @@ impl Client {
         file: impl Read + Send + Sync + 'static,
     ) -> Result<BackupHeader, SendError> {
         let answer: v1::InspectBackupResponse =
-            self.send_file("Inspect", key, String::new(), Box::new(file)).await?;
+            self.send_file("Inspect", key, v1::BackupPiece::default(), Box::new(file)).await?;
         Ok(header(answer.header)?)
     }
 
@@ -146,7 +146,7 @@ impl Client {
         file: File,
     ) -> Result<(BackupHeader, u64), SendError> {
         let answer: v1::InspectBackupResponse =
-            self.send_file("Verify", key, String::new(), Box::new(file)).await?;
+            self.send_file("Verify", key, v1::BackupPiece::default(), Box::new(file)).await?;
         Ok((header(answer.header)?, answer.values))
     }
 
@@ -157,12 +157,24 @@ impl Client {
         advertise_addr: String,
         file: File,
     ) -> Result<RestoreResult, SendError> {
+        let options = v1::BackupPiece { advertise_addr, ..Default::default() };
         let answer: v1::RestoreBackupResponse =
-            self.send_file("Restore", key, advertise_addr, Box::new(file)).await?;
+            self.send_file("Restore", key, options, Box::new(file)).await?;
         let v1::RestoreBackupResponse { header: found, node_id, recovery_epoch, pending_key } =
             answer;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
         Ok(RestoreResult { header: header(found)?, node_id, recovery_epoch, unlock_key })
+    }
+
+    /// Restores single secrets into the running cluster.
+    pub(crate) async fn restore_secrets(
+        &self,
+        key: BackupKey,
+        only: Vec<String>,
+        file: File,
+    ) -> Result<v1::RestoreSecretsResponse, SendError> {
+        let options = v1::BackupPiece { only, ..Default::default() };
+        self.send_file("RestoreSecrets", key, options, Box::new(file)).await
     }
 
     /// Streams a backup file and its decryption key to the `Backup` method named `call`.
@@ -170,14 +182,13 @@ impl Client {
         &self,
         call: &str,
         mut key: BackupKey,
-        advertise_addr: String,
+        options: v1::BackupPiece,
         file: Box<dyn Read + Send + Sync>,
     ) -> Result<R, SendError> {
         let first = v1::BackupPiece {
             identity: std::mem::take(&mut *key.identity),
             passphrase: std::mem::take(&mut *key.passphrase),
-            advertise_addr,
-            data: Vec::new(),
+            ..options
         };
         let failed = SharedReadError::default();
         let pieces = FileChunks { first: Some(first), file, failed: Arc::clone(&failed) };

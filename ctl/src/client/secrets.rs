@@ -257,7 +257,12 @@ impl Client {
         self.change(class, "Update", request).await
     }
 
-    async fn change<M>(&self, class: Class, call: &str, message: M) -> Result<(), CallError>
+    pub(super) async fn change<M>(
+        &self,
+        class: Class,
+        call: &str,
+        message: M,
+    ) -> Result<(), CallError>
     where
         M: Message + 'static,
     {
@@ -265,7 +270,12 @@ impl Client {
         Ok(())
     }
 
-    async fn call<M, R>(&self, class: Class, call: &str, message: M) -> Result<R, CallError>
+    pub(super) async fn call<M, R>(
+        &self,
+        class: Class,
+        call: &str,
+        message: M,
+    ) -> Result<R, CallError>
     where
         M: Message + 'static,
         R: Message + Bounded + Default + 'static,

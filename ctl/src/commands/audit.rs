@@ -69,8 +69,9 @@ async fn reads(
 ) -> Result<(), Failure> {
     // Also include the calls that give the value to a service, because a service can print the
     // value and not every file open is recorded.
-    const READ_CALLS: [&str; 5] = [
+    const READ_CALLS: [&str; 6] = [
         "Secrets/Read",
+        "Secrets/Copy",
         "Configs/Inspect",
         "open",
         "Services/CreateService",

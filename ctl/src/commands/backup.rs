@@ -69,7 +69,10 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
             inspect(host, &key, format.as_deref(), &file).await
         }
         BackupCommand::Verify { key, format, file } => verify(host, &key, format, &file).await,
-        BackupCommand::Restore { key, advertise_addr, file } => {
+        BackupCommand::Restore { key, only, file, .. } if !only.is_empty() => {
+            restore_secrets(host, &key, only, &file).await
+        }
+        BackupCommand::Restore { key, advertise_addr, file, .. } => {
             restore(host, &key, advertise_addr, &file).await
         }
     }
@@ -158,6 +161,22 @@ async fn restore(
         out::line(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
+    }
+    Ok(())
+}
+
+async fn restore_secrets(
+    host: &Host,
+    key: &BackupKeyArgs,
+    only: Vec<String>,
+    path: &Path,
+) -> Result<(), Failure> {
+    let (key, file) = (key::key(key, path)?, open(path)?);
+    let client = Client::connect(host).await?;
+    print_derivation_notice(&key.passphrase);
+    let sent = client.restore_secrets(key, only, file).await;
+    for secret in sent.map_err(|error| failure(path, error))?.secrets {
+        out::line(format_args!("{}: restored as version {}", secret.name, secret.number))?;
     }
     Ok(())
 }

@@ -107,6 +107,7 @@ fn document(status: &StatusResponse) -> String {
         json!({
             "CertExpirySecs": settings.cert_expiry_secs,
             "TaskHistoryLimit": settings.task_history_limit,
+            "KeepDeletedSecs": settings.keep_deleted_secs,
         })
     });
     let whole = json!({
@@ -191,9 +192,12 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     if let Some(settings) = &status.settings {
         let (expiry, history) =
             (approximate(settings.cert_expiry_secs()), settings.task_history_limit());
+        let kept = coffer_core::time::lifetime(settings.keep_deleted_secs());
         lines.push((
             "Settings",
-            format!("certificate expiry {expiry}, task history limit {history}"),
+            format!(
+                "certificate expiry {expiry}, task history limit {history}, keep deleted {kept}"
+            ),
         ));
     }
     if status.autolock {

@@ -12,6 +12,8 @@ mod inspect;
 mod list;
 mod newline;
 pub(crate) mod rotate;
+pub(crate) mod transfer;
+pub(crate) mod trash;
 mod versions;
 mod wait;
 
@@ -62,14 +64,20 @@ pub(crate) enum VersionedError {
 pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Result<(), Failure> {
     match command {
         ValueCommand::Create(args) => create(host, class, args).await,
-        ValueCommand::Ls { filters, list, read } => {
+        ValueCommand::Ls { deleted: true, filters, list, read } => {
+            trash::list(&host.reading(read), class, filters, &list).await
+        }
+        ValueCommand::Ls { deleted: false, filters, list, read } => {
             list::list(&host.reading(read), class, filters, &list).await
         }
         ValueCommand::Inspect { pretty, format, read, references } => {
             let host = &host.reading(read);
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
-        ValueCommand::Rm { references } => change::remove(host, class, &references).await,
+        ValueCommand::Rm { purge: true, references } if class.is_secret() => {
+            trash::purge(host, &references).await
+        }
+        ValueCommand::Rm { references, .. } => change::remove(host, class, &references).await,
         ValueCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         ValueCommand::Edit { reference } => edit::edit(host, class, &reference).await,
         ValueCommand::Activate { targets } => change::activate(host, class, &targets).await,

@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -80,6 +80,15 @@ pub mod command {
         Create(super::CreateValues),
         #[prost(message, tag = "12")]
         Remove(super::OneValue),
+        /// The ID of a secret to destroy without moving it to the trash.
+        #[prost(string, tag = "230")]
+        PurgeSecret(::prost::alloc::string::String),
+        #[prost(message, tag = "231")]
+        ChangeTrash(super::ChangeTrash),
+        #[prost(message, tag = "232")]
+        RenameSecret(super::RenameSecret),
+        #[prost(message, tag = "233")]
+        CopySecret(super::CopySecret),
         #[prost(message, tag = "13")]
         CreateService(super::CreateService),
         #[prost(string, tag = "14")]
@@ -370,6 +379,55 @@ pub struct Driver {
     /// The refresh interval in seconds, or 0 for never.
     #[prost(uint32, tag = "3")]
     pub refresh: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeletedSecret {
+    /// The secret, whose last change is its deletion.
+    #[prost(message, optional, tag = "1")]
+    pub secret: ::core::option::Option<Value>,
+    #[prost(message, optional, tag = "2")]
+    pub driver: ::core::option::Option<Driver>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeTrash {
+    #[prost(string, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The log index at which the secrets were selected.
+    #[prost(uint64, tag = "2")]
+    pub seen: u64,
+    #[prost(oneof = "change_trash::Step", tags = "3, 4, 5, 6")]
+    pub step: ::core::option::Option<change_trash::Step>,
+}
+/// Nested message and enum types in `ChangeTrash`.
+pub mod change_trash {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "3")]
+        Undelete(super::Blank),
+        #[prost(message, tag = "4")]
+        Purge(super::Blank),
+        #[prost(message, tag = "5")]
+        Expire(super::Blank),
+        /// The subject whose write needs the memory, or empty for root.
+        #[prost(string, tag = "6")]
+        MakeRoom(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenameSecret {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopySecret {
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(message, optional, tag = "3")]
+    pub copy: ::core::option::Option<NewValue>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OneValue {
@@ -1166,6 +1224,8 @@ pub struct Settings {
     /// Stored as a change to the defaults.
     #[prost(message, optional, tag = "4")]
     pub api: ::core::option::Option<ChangeApiPort>,
+    #[prost(uint64, optional, tag = "230")]
+    pub keep_deleted_secs: ::core::option::Option<u64>,
 }
 /// Absent fields are left unchanged.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1180,6 +1240,8 @@ pub struct ChangeSettings {
     pub force_rotate: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "5")]
     pub api: ::core::option::Option<ChangeApiPort>,
+    #[prost(uint64, optional, tag = "230")]
+    pub keep_deleted_secs: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeApiPort {
@@ -2585,7 +2647,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 165"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 165"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2619,6 +2681,8 @@ pub mod snapshot_record {
         Revoked(super::Revoked),
         #[prost(message, tag = "13")]
         Driver(super::Driver),
+        #[prost(message, tag = "230")]
+        DeletedSecret(super::DeletedSecret),
         #[prost(string, tag = "15")]
         Group(::prost::alloc::string::String),
         #[prost(message, tag = "16")]

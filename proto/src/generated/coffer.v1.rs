@@ -1969,6 +1969,9 @@ pub struct SwarmSettings {
     /// Only in requests. `Swarm.ApiPort` returns these settings.
     #[prost(message, optional, tag = "5")]
     pub api: ::core::option::Option<ApiPortChange>,
+    /// The time for which a removed secret can be undeleted.
+    #[prost(uint64, optional, tag = "230")]
+    pub keep_deleted_secs: ::core::option::Option<u64>,
 }
 /// Absent fields are left unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3059,6 +3062,87 @@ pub struct RemoveValueRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeletedSecret {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(int64, tag = "4")]
+    pub deleted_at: i64,
+    /// The secret may be purged earlier if memory runs short.
+    #[prost(int64, tag = "5")]
+    pub expires_at: i64,
+    /// Whether another secret now has this name.
+    #[prost(bool, tag = "6")]
+    pub is_name_taken: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListDeletedResponse {
+    /// Ordered by name, and then by the time of deletion.
+    #[prost(message, repeated, tag = "1")]
+    pub secrets: ::prost::alloc::vec::Vec<DeletedSecret>,
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UndeleteSecretsRequest {
+    /// Full IDs or names. A name selects the secret that was deleted last.
+    #[prost(string, repeated, tag = "1")]
+    pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeSecretResponse {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// Whether deleted secrets with the requested name remain.
+    #[prost(bool, tag = "2")]
+    pub has_deleted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferRequest {
+    /// A name or ID.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// A name that is not in use.
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanTransferRequest {
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_move: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransferPlan {
+    /// The source's ID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub gains: ::prost::alloc::vec::Vec<TransferEffect>,
+    #[prost(message, repeated, tag = "3")]
+    pub losses: ::prost::alloc::vec::Vec<TransferEffect>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransferEffect {
+    #[prost(string, repeated, tag = "1")]
+    pub verbs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The affected identities and groups, if the caller may see them.
+    #[prost(string, repeated, tag = "2")]
+    pub subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of affected subjects that are not listed.
+    #[prost(uint64, tag = "3")]
+    pub unnamed: u64,
+}
 /// The response to calls that make a change and return no data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeResponse {
@@ -3339,6 +3423,22 @@ pub struct BackupPiece {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "4")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+    /// The names of the secrets for RestoreSecrets.
+    #[prost(string, repeated, tag = "230")]
+    pub only: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreSecretsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub secrets: ::prost::alloc::vec::Vec<RestoredSecret>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoredSecret {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of the new version.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InspectBackupResponse {
@@ -7071,6 +7171,7 @@ pub mod secrets_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Inspect"));
             self.inner.unary(req, path, codec).await
         }
+        /// Frees a secret's name. The secret can be undeleted until the retention period ends.
         pub async fn remove(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveValueRequest>,
@@ -7087,6 +7188,134 @@ pub mod secrets_client {
             let path = http::uri::PathAndQuery::from_static("/coffer.v1.Secrets/Remove");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Remove"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_deleted(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListDeletedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/ListDeleted",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "ListDeleted"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Restores deleted secrets atomically. Fails if one of their names is in use.
+        pub async fn undelete(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UndeleteSecretsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/Undelete",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "Undelete"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Destroys the secret with this name or full ID or, if there is none, the deleted ones.
+        pub async fn purge(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveValueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PurgeSecretResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Secrets/Purge");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Purge"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Checks a rename or copy, and reports whose access it would change.
+        pub async fn plan_transfer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanTransferRequest>,
+        ) -> std::result::Result<tonic::Response<super::TransferPlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/PlanTransfer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "PlanTransfer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Renames a secret, keeping its ID, versions and grants.
+        pub async fn rename(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransferRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Secrets/Rename");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Rename"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a secret from the current version of another.
+        pub async fn copy(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransferRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Secrets/Copy");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Copy"));
             self.inner.unary(req, path, codec).await
         }
         /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
@@ -7240,9 +7469,45 @@ pub mod secrets_server {
             tonic::Response<super::InspectValueResponse>,
             tonic::Status,
         >> + Send;
+        /// Frees a secret's name. The secret can be undeleted until the retention period ends.
         fn remove(
             &self,
             request: tonic::Request<super::RemoveValueRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn list_deleted(
+            &self,
+            request: tonic::Request<super::ListValuesRequest>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::ListDeletedResponse>,
+            tonic::Status,
+        >> + Send;
+        /// Restores deleted secrets atomically. Fails if one of their names is in use.
+        fn undelete(
+            &self,
+            request: tonic::Request<super::UndeleteSecretsRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        /// Destroys the secret with this name or full ID or, if there is none, the deleted ones.
+        fn purge(
+            &self,
+            request: tonic::Request<super::RemoveValueRequest>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::PurgeSecretResponse>,
+            tonic::Status,
+        >> + Send;
+        /// Checks a rename or copy, and reports whose access it would change.
+        fn plan_transfer(
+            &self,
+            request: tonic::Request<super::PlanTransferRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::TransferPlan>, tonic::Status>> + Send;
+        /// Renames a secret, keeping its ID, versions and grants.
+        fn rename(
+            &self,
+            request: tonic::Request<super::TransferRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        /// Creates a secret from the current version of another.
+        fn copy(
+            &self,
+            request: tonic::Request<super::TransferRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
         /// or none.
@@ -7560,6 +7825,272 @@ pub mod secrets_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/ListDeleted" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListDeletedSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ListValuesRequest>
+                    for ListDeletedSvc<T> {
+                        type Response = super::ListDeletedResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::list_deleted(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListDeletedSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Undelete" => {
+                    #[allow(non_camel_case_types)]
+                    struct UndeleteSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::UndeleteSecretsRequest>
+                    for UndeleteSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UndeleteSecretsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::undelete(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UndeleteSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Purge" => {
+                    #[allow(non_camel_case_types)]
+                    struct PurgeSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::RemoveValueRequest>
+                    for PurgeSvc<T> {
+                        type Response = super::PurgeSecretResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveValueRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::purge(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PurgeSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/PlanTransfer" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanTransferSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::PlanTransferRequest>
+                    for PlanTransferSvc<T> {
+                        type Response = super::TransferPlan;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanTransferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::plan_transfer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanTransferSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Rename" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenameSvc<T: Secrets>(pub Arc<T>);
+                    impl<T: Secrets> tonic::server::UnaryService<super::TransferRequest>
+                    for RenameSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::rename(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenameSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Copy" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopySvc<T: Secrets>(pub Arc<T>);
+                    impl<T: Secrets> tonic::server::UnaryService<super::TransferRequest>
+                    for CopySvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransferRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::copy(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopySvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9161,6 +9692,31 @@ pub mod backup_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Backup", "Restore"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// Copies the current values of single secrets into the running cluster. Requires root.
+        pub async fn restore_secrets(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreSecretsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Backup/RestoreSecrets",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Backup", "RestoreSecrets"));
+            self.inner.client_streaming(req, path, codec).await
+        }
         /// Configures or disables scheduled backups. Requires root, because a caller who sets the
         /// recipients can read every secret.
         pub async fn schedule(
@@ -9235,6 +9791,14 @@ pub mod backup_server {
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
         ) -> impl Future<Output = std::result::Result<
             tonic::Response<super::RestoreBackupResponse>,
+            tonic::Status,
+        >> + Send;
+        /// Copies the current values of single secrets into the running cluster. Requires root.
+        fn restore_secrets(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::RestoreSecretsResponse>,
             tonic::Status,
         >> + Send;
         /// Configures or disables scheduled backups. Requires root, because a caller who sets the
@@ -9490,6 +10054,51 @@ pub mod backup_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Backup/RestoreSecrets" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSecretsSvc<T: Backup>(pub Arc<T>);
+                    impl<
+                        T: Backup,
+                    > tonic::server::ClientStreamingService<super::BackupPiece>
+                    for RestoreSecretsSvc<T> {
+                        type Response = super::RestoreSecretsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backup>::restore_secrets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSecretsSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

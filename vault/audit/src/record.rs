@@ -6,7 +6,9 @@ use coffer_core::access::{Call, CallRule};
 use coffer_core::audit::Log;
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::name::Folded;
 use coffer_core::state::command::{Actor, ObjectKind};
+use coffer_core::state::event::{Event, EventAction};
 use coffer_core::time::Timestamp;
 use coffer_pki::client::Holder;
 use coffer_pki::issued::Record as Issued;
@@ -59,6 +61,17 @@ pub struct RemovedObject {
     pub name: String,
 }
 
+impl RemovedObject {
+    /// Returns the object that an event removes, with its name in the form used for comparison.
+    pub fn of(event: &Event) -> Option<Self> {
+        (event.action == EventAction::Remove).then(|| Self {
+            kind: event.kind,
+            id: event.id,
+            name: Folded::of(&event.name).as_str().to_owned(),
+        })
+    }
+}
+
 impl Record {
     /// Creates a record of a single successful call that touched no objects.
     pub fn new(at: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
@@ -108,6 +121,7 @@ impl Record {
             None if !self.versions.is_empty() => "canary",
             None if is_about("issued certificate") => "certificate issued",
             None if is_about("revoked certificate") => "certificate revoked",
+            None if is_about("purged") => "purge",
             None if is_about("ACME account") => "ACME account",
             None if is_about("workload CA") => "workload CA",
             None if self.issued.is_empty() => "audit",

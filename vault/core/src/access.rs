@@ -9,6 +9,7 @@ mod calls;
 mod explain;
 mod fetched_keys;
 mod file;
+mod gains;
 mod identity;
 mod issuer;
 mod jwt_login;

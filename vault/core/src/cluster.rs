@@ -91,11 +91,19 @@ pub struct Signer<'a> {
 impl Cluster {
     /// Applies the settings that are present in `change`.
     pub fn configure(&mut self, change: SettingsChange) {
-        let SettingsChange { task_history, cert_expiry_secs, labels, force_rotate, api } = change;
+        let SettingsChange {
+            task_history,
+            keep_deleted_secs,
+            cert_expiry_secs,
+            labels,
+            force_rotate,
+            api,
+        } = change;
         self.roots.lifetime_secs = cert_expiry_secs.or(self.roots.lifetime_secs);
         let settings = &mut self.settings;
         settings.api.apply(api);
         settings.task_history = task_history.or(settings.task_history);
+        settings.keep_deleted_secs = keep_deleted_secs.or(settings.keep_deleted_secs);
         settings.force_rotate = force_rotate.unwrap_or(settings.force_rotate);
         if let Some(labels) = labels {
             settings.labels = labels;

@@ -233,7 +233,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 "secrets, configs and services fill the memory budget of {} bytes",
                 facts.memory_budget
             ),
-            "remove unused secrets, configs or services, or raise --memory-budget on every manager",
+            "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         all.push(warning(

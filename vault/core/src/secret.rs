@@ -6,6 +6,7 @@ pub mod class;
 pub mod driver;
 pub mod fields;
 pub mod rollout;
+pub mod trash;
 
 use std::fmt;
 

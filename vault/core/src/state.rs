@@ -29,6 +29,7 @@ use crate::node::Node;
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::driver::Driver;
+use crate::secret::trash::Trash;
 use crate::secret::{Class, Meta, VersionRef, Versioned};
 use crate::service::Service;
 use crate::service::task::{Task, TaskState, TaskStatus};
@@ -71,6 +72,8 @@ mod services;
 mod stopping;
 mod tasks;
 mod tokens;
+mod transfer;
+mod trash;
 mod volumes;
 mod workload;
 
@@ -86,6 +89,7 @@ pub use restore::StateBuilder;
 pub use secrets::Values;
 pub use tasks::Tasks;
 pub use tokens::Tokens;
+pub use transfer::Transfer;
 use volumes::VolumeReports;
 pub use workload::{
     Blocker, CertificateStatus, CertificateTroubles, TaskCertificatePlan, TaskCertificateState,
@@ -120,6 +124,7 @@ pub struct State {
     removed: OrdMap<NodeId, u64>,
     tokens: Tokens,
     issued: Issued,
+    trash: Trash,
     secrets: Values,
     configs: Values,
     /// The driver configuration of each secret whose value comes from a plugin.
@@ -157,6 +162,7 @@ impl Default for State {
             removed: OrdMap::new(),
             tokens: Tokens::default(),
             issued: Issued::default(),
+            trash: Trash::default(),
             secrets: Values::of(Class::Secret),
             configs: Values::of(Class::Config),
             drivers: OrdMap::new(),

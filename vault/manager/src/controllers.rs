@@ -18,6 +18,7 @@ pub mod scheduler;
 pub mod secret_drivers;
 pub mod secret_rollout;
 pub mod stored_certificates;
+pub mod trash_expiry;
 pub mod workload_ca;
 
 use std::sync::Arc;

@@ -454,7 +454,7 @@ impl Manager {
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
-        let _counted = self.require_budget(context.actor.as_ref(), &action)?;
+        let _counted = self.require_budget(context.actor.as_ref(), &action).await?;
         let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));

@@ -17,6 +17,7 @@ mod seat;
 mod service;
 mod settings;
 mod token;
+mod trash;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,7 +13,7 @@ use coffer_core::node::peer_set::MemberList;
 use coffer_core::planted::{Bug, on};
 use coffer_core::secret::Versioned;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
-use coffer_core::state::event::{Change, Event, EventAction};
+use coffer_core::state::event::{Change, Event};
 use coffer_core::state::{COST_MAX, State, StateBuilder};
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
@@ -280,9 +280,10 @@ impl View {
     /// Applies a command, and produces an audit record if a client requested it.
     fn command(&mut self, index: u64, command: Command, done: &mut ApplyEffects) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
+        let is_purge = command.action.purges_deleted();
         let is_asked =
             actor.is_some() || matches!(command.action, Action::Secret(SecretAction::EndCanary(_)));
-        let touched = if is_asked { command.action.objects() } else { Vec::new() };
+        let touched = if is_asked || is_purge { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
         let activates = matches!(
             command.action,
@@ -318,13 +319,6 @@ impl View {
                 }
                 None => attribution,
             };
-            let removed = events.iter().filter(|event| event.action == EventAction::Remove);
-            let removed = removed.map(|one| RemovedObject {
-                kind: one.kind,
-                id: one.id,
-                // Names are compared in lowercase.
-                name: one.name.to_ascii_lowercase(),
-            });
             done.audited.push(coffer_audit::Record {
                 index,
                 request: request.map(|id| id.0),
@@ -332,11 +326,12 @@ impl View {
                 touched,
                 versions,
                 issued,
-                removed: removed.collect(),
+                removed: events.iter().filter_map(RemovedObject::of).collect(),
                 ..coffer_audit::Record::new(at, actor, attribution)
             });
         }
-        done.events.extend(events);
+        // Watchers were notified of the removal earlier, and the names may be in use again.
+        done.events.extend(events.into_iter().filter(|_| !is_purge));
         outcome
     }
 

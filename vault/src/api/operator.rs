@@ -24,4 +24,6 @@ pub(crate) mod status;
 mod subjects;
 mod swarm;
 mod tokens;
+mod transfer;
+mod trash;
 mod trust;

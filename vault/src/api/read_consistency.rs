@@ -44,6 +44,7 @@ fn allows_stale(call: Call) -> bool {
         Call::NodesList
             | Call::NodesInspect
             | Call::SecretsList
+            | Call::SecretsListDeleted
             | Call::SecretsInspect
             | Call::ConfigsList
             | Call::ConfigsInspect

@@ -67,8 +67,12 @@ impl Summary {
     fn add(&mut self, one: &AuditRecord, wanted: &[String]) {
         let is_wanted =
             |text: &String| wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(text));
-        let objects =
-            one.objects.iter().filter(|object| is_wanted(&object.name) || is_wanted(&object.id));
+        // A secret that was queried by an old name is listed under its current one.
+        let is_alone = one.objects.len() == 1;
+        let objects = one
+            .objects
+            .iter()
+            .filter(|object| is_alone || is_wanted(&object.name) || is_wanted(&object.id));
         // One call can read several versions.
         let mut versions: BTreeSet<u64> = match &one.open {
             Some(open) => [open.version].into(),
@@ -95,6 +99,7 @@ impl Summary {
         let access = match one.call.rsplit('/').next() {
             _ if one.outcome != 0 => "refused",
             Some("CreateService" | "UpdateService") => "granted",
+            Some("Copy") => "copied",
             _ => "read",
         };
         if let Some(service) = one.objects.first().filter(|_| access == "granted") {

@@ -212,6 +212,11 @@ impl FakeService {
         answer(v1::ReadValuesResponse { values, index: 12 })
     }
 
+    #[expect(clippy::unused_self, reason = "the macro below calls methods")]
+    fn not_faked<Q, R>(&self, _: Class, _: Q) -> RpcResult<R> {
+        Err(Status::unimplemented("only the system tests cover this call"))
+    }
+
     fn remove_secret(
         &self,
         class: Class,
@@ -358,5 +363,14 @@ macro_rules! impl_value_service {
     };
 }
 
-impl_value_service!(Secrets, Class::Secret; read: ReadValuesRequest => ReadValuesResponse by read_secrets;);
+impl_value_service! {
+    Secrets, Class::Secret;
+    read: ReadValuesRequest => ReadValuesResponse by read_secrets;
+    list_deleted: ListValuesRequest => ListDeletedResponse by not_faked;
+    undelete: UndeleteSecretsRequest => ChangeResponse by not_faked;
+    purge: RemoveValueRequest => PurgeSecretResponse by not_faked;
+    plan_transfer: PlanTransferRequest => TransferPlan by not_faked;
+    rename: TransferRequest => ChangeResponse by not_faked;
+    copy: TransferRequest => ChangeResponse by not_faked;
+}
 impl_value_service!(Configs, Class::Config;);

@@ -78,6 +78,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
         force_rotate: authority.number("ForceRotate")?.filter(|count| *count != 0),
+        keep_deleted_secs: None,
         api: None,
     })
 }
@@ -93,6 +94,7 @@ pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1:
         cert_expiry_secs: other(wanted.cert_expiry_secs, now.cert_expiry_secs.as_ref()),
         labels: other(wanted.labels, now.labels.as_ref()),
         force_rotate: other(wanted.force_rotate, now.force_rotate.as_ref()),
+        keep_deleted_secs: None,
         api: None,
     }
 }
@@ -104,6 +106,7 @@ pub(crate) fn defaults() -> v1::SwarmSettings {
         cert_expiry_secs: Some(coffer_pki::leaf::LIFETIME_DEFAULT_SECS),
         labels: Some(v1::Labels::default()),
         force_rotate: Some(0),
+        keep_deleted_secs: None,
         api: None,
     }
 }
@@ -181,6 +184,7 @@ mod tests {
             cert_expiry_secs: Some(7_200),
             labels: Some(v1::Labels { labels: [("a".into(), "b".into())].into() }),
             force_rotate: Some(6_000_000_000_000),
+            keep_deleted_secs: None,
             api: None,
         };
         assert_eq!(change_of(&to_json(&settings)), Ok(settings));

@@ -140,6 +140,12 @@ calls! {
     SecretsList = 21, "/coffer.v1.Secrets/List", CallRule::Right(See, Secret);
     SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", CallRule::Right(See, Secret);
     SecretsRemove = 23, "/coffer.v1.Secrets/Remove", CallRule::Right(Remove, Secret);
+    SecretsListDeleted = 530, "/coffer.v1.Secrets/ListDeleted", CallRule::Right(See, Secret);
+    SecretsUndelete = 531, "/coffer.v1.Secrets/Undelete", CallRule::Right(Write, Secret);
+    SecretsPurge = 532, "/coffer.v1.Secrets/Purge", CallRule::Right(Remove, Secret);
+    SecretsPlanTransfer = 533, "/coffer.v1.Secrets/PlanTransfer", CallRule::Right(Write, Secret);
+    SecretsRename = 534, "/coffer.v1.Secrets/Rename", CallRule::Right(Remove, Secret);
+    SecretsCopy = 535, "/coffer.v1.Secrets/Copy", CallRule::Right(Write, Secret);
     SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", CallRule::Right(Write, Secret);
     SecretsActivate = 25, "/coffer.v1.Secrets/Activate", CallRule::Right(Write, Secret);
     SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", CallRule::Right(Write, Secret);
@@ -204,6 +210,7 @@ calls! {
     BackupInspect = 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS;
     BackupVerify = 102, "/coffer.v1.Backup/Verify", ALL_SECRETS;
     BackupRestore = 103, "/coffer.v1.Backup/Restore", ALL_SECRETS;
+    BackupRestoreSecrets = 536, "/coffer.v1.Backup/RestoreSecrets", ALL_SECRETS;
     BackupSchedule = 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS;
     AccessChallenge = 110, "/coffer.v1.Access/Challenge", CallRule::Login;
     AccessLogin = 111, "/coffer.v1.Access/Login", CallRule::Login;
@@ -350,6 +357,7 @@ mod tests {
             Call::BackupInspect,
             Call::BackupVerify,
             Call::BackupRestore,
+            Call::BackupRestoreSecrets,
             Call::BackupSchedule,
         ];
         assert_eq!(of(|who| matches!(who, CallRule::Root(_))), roots);

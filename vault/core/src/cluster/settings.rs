@@ -8,11 +8,17 @@ use crate::cluster::api_port::{ApiChange, ApiSettings};
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{CERTIFICATE_LIFETIME_SECS_MAX, TASK_HISTORY, TASK_HISTORY_MAX};
 
+/// The default time for which a removed secret can be undeleted.
+const KEEP_DELETED_SECS_DEFAULT: u64 = 7 * 86_400;
+const KEEP_DELETED_SECS_MAX: u64 = 365 * 86_400;
+
 /// A cluster's settings. The certificate lifetime is stored with the root CA state instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The number of tasks to keep for each slot, if configured.
     pub task_history: Option<u32>,
+    /// The time for which a removed secret can be undeleted, if configured.
+    pub keep_deleted_secs: Option<u64>,
     pub labels: Labels,
     /// A counter that Docker clients increment to request a root CA rotation.
     pub force_rotate: u64,
@@ -20,6 +26,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the time for which a removed secret can be undeleted.
+    pub fn deleted_kept_secs(&self) -> u64 {
+        self.keep_deleted_secs.unwrap_or(KEEP_DELETED_SECS_DEFAULT)
+    }
+
     /// Returns the number of tasks to keep for each slot, including the current one.
     pub fn tasks_kept(&self) -> usize {
         self.task_history.and_then(|kept| usize::try_from(kept).ok()).unwrap_or(TASK_HISTORY)
@@ -30,6 +41,7 @@ impl Settings {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingsChange {
     pub task_history: Option<u32>,
+    pub keep_deleted_secs: Option<u64>,
     /// The lifetime of node certificates issued after this change.
     pub cert_expiry_secs: Option<u64>,
     /// Replaces all existing labels.
@@ -50,6 +62,8 @@ pub enum SettingsError {
     ShortExpiry,
     #[error("maximum certificate expiry time is: {}h0m0s", CERTIFICATE_LIFETIME_SECS_MAX / 3_600)]
     LongExpiry,
+    #[error("--keep-deleted must be at most {}d", KEEP_DELETED_SECS_MAX / 86_400)]
+    KeepDeleted,
     #[error(transparent)]
     Labels(#[from] LabelsError),
 }
@@ -74,9 +88,17 @@ impl SettingsChange {
                 cert_expiry_secs,
                 labels: labels.map(Labels::parse).transpose()?,
                 force_rotate,
-                api: ApiChange::default(),
+                ..Self::default()
             }),
         }
+    }
+
+    /// Adds the retention period of deleted secrets, checking that it is in range.
+    pub fn keeping_deleted(self, keep_deleted_secs: Option<u64>) -> Result<Self, SettingsError> {
+        if keep_deleted_secs.is_some_and(|secs| secs > KEEP_DELETED_SECS_MAX) {
+            return Err(SettingsError::KeepDeleted);
+        }
+        Ok(Self { keep_deleted_secs, ..self })
     }
 
     /// Returns whether the update changes nothing.

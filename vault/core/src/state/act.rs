@@ -29,6 +29,10 @@ impl State {
         match action {
             SecretAction::Create(class, objects) => self.create_secrets(stamp, class, objects),
             SecretAction::Remove(class, id) => self.remove_secret(stamp, class, id),
+            SecretAction::Purge(id) => self.purge_secret(stamp, id),
+            SecretAction::Trash(change) => self.change_trash(stamp, change),
+            SecretAction::Rename(id, name) => self.rename_secret(stamp, id, name),
+            SecretAction::Copy(source, copy) => self.copy_secret(stamp, source, *copy),
             SecretAction::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
             SecretAction::Activate(class, targets) => self.activate_versions(stamp, class, targets),
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),

@@ -36,6 +36,7 @@ impl State {
                 SecretAction::Activate(..)
                 | SecretAction::Rollback(..)
                 | SecretAction::Remove(..)
+                | SecretAction::Purge(_)
                 | SecretAction::DestroyVersion(..)
                 | SecretAction::EndCanary(_),
             ) => of_values(),
@@ -45,6 +46,8 @@ impl State {
                 _ => 1,
             },
             Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
+            Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
+            Action::Secret(SecretAction::Copy(..)) => bytes(),
             Action::Cert(CertAction::Record(record, _)) => record.request.names.len(),
             Action::Cert(CertAction::Report(_, reports)) => reports.len(),
             Action::Service(ServiceAction::ChangeTasks(changes)) => {
@@ -54,7 +57,7 @@ impl State {
                 let held = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held.map(|held| (held / ITEMS_PER_UNIT).max(1)))
             }
-            Action::Secret(SecretAction::Update(..))
+            Action::Secret(SecretAction::Update(..) | SecretAction::Rename(..))
             | Action::Node(NodeAction::Update(_))
             | Action::Service(
                 ServiceAction::Create(..)

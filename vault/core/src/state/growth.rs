@@ -55,7 +55,7 @@ impl Growth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CapacityError {
     #[error(
-        "secrets, configs and services would use {used} bytes of memory, but only {budget} are allowed: remove some, or raise --memory-budget"
+        "secrets, configs and services would use {used} bytes of memory, but only {budget} are allowed: remove some, or raise --memory-budget. Deleted secrets count until they are purged"
     )]
     Memory { used: u64, budget: u64 },
     #[error(
@@ -87,6 +87,8 @@ impl State {
             Action::Secret(SecretAction::Create(_, objects)) => {
                 sum(&mut objects.iter().map(NewObject::memory_bytes))
             }
+            Action::Secret(SecretAction::Copy(_, copy)) => memory(copy.memory_bytes()),
+            Action::Secret(SecretAction::Rename(id, name)) => memory(self.rename_bytes(*id, name)),
             Action::Secret(SecretAction::Rotate(_, versions)) => {
                 sum(&mut versions.iter().map(NewVersion::memory_bytes))
             }
@@ -230,6 +232,8 @@ impl State {
     fn usage_of(&self, names: &Names) -> Growth {
         let nodes = self.nodes().count();
         let values = named(self.secrets(), names).chain(named(self.configs(), names));
+        let deleted = self.trash.matching(names.clone(), None).map(|one| &one.secret);
+        let values = values.map(AsRef::as_ref).chain(deleted);
         let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
         let services = named(self.services(), names).map(|service| Growth {
             memory_bytes: service.memory_bytes(),

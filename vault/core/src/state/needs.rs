@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::State;
+use super::{State, Transfer};
 use crate::access::{Kind, RequiredRight, Verb};
 use crate::id::{ObjectId, ServiceId};
 #[cfg(debug_assertions)]
@@ -77,6 +77,14 @@ impl State {
             SecretAction::Remove(class, id) => {
                 Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id))
             }
+            SecretAction::Purge(id) => {
+                Vec::from_iter(self.need_on_value(Verb::Remove, Class::Secret, *id))
+            }
+            SecretAction::Trash(change) => self.needs_of_trash(change),
+            SecretAction::Rename(id, name) => self.needs_to_transfer(Transfer::Move, *id, name),
+            SecretAction::Copy((id, _), copy) => {
+                self.needs_to_transfer(Transfer::Copy, *id, &copy.name)
+            }
             SecretAction::DestroyVersion(class, one) => {
                 let own = self.need_on_value(Verb::Remove, *class, one.id);
                 own.into_iter().chain(self.need_for_api_secret(one.id)).collect()
@@ -107,7 +115,12 @@ impl State {
         }
     }
 
-    fn need_on_value(&self, verb: Verb, class: Class, id: ObjectId) -> Option<RequiredRight> {
+    pub(super) fn need_on_value(
+        &self,
+        verb: Verb,
+        class: Class,
+        id: ObjectId,
+    ) -> Option<RequiredRight> {
         let name = self.of_class(class).get(id)?.name.shared();
         Some(RequiredRight { id: Some(id), ..RequiredRight::new(verb, class, name) })
     }

@@ -138,9 +138,10 @@ impl State {
         self.values(class).canaries()
     }
 
-    /// Estimates the memory used by secrets and configs.
+    /// Estimates the memory used by secrets, including deleted ones, and configs.
     pub fn memory_bytes(&self) -> u64 {
-        self.secrets.memory_bytes().saturating_add(self.configs.memory_bytes())
+        let live = self.secrets.memory_bytes().saturating_add(self.configs.memory_bytes());
+        live.saturating_add(self.trash.memory_bytes())
     }
 
     /// Like `memory_bytes`, but includes services and node labels. Iterates over all services.
@@ -164,7 +165,7 @@ impl State {
         let own = u64::try_from(own).unwrap_or(u64::MAX);
         let values =
             self.secrets.sealed_before(epoch).saturating_add(self.configs.sealed_before(epoch));
-        own.saturating_add(values)
+        own.saturating_add(values).saturating_add(self.trash.sealed_before(epoch))
     }
 
     pub(super) fn values(&self, class: Class) -> &Values {

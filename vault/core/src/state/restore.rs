@@ -15,6 +15,7 @@ use crate::keys::seal::{Epoch, KeyDigest};
 use crate::node::Node;
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::driver::Driver;
+use crate::secret::trash::DeletedSecret;
 use crate::secret::{Class, Versioned};
 use crate::service::Service;
 use crate::service::task::Task;
@@ -120,6 +121,11 @@ impl StateBuilder {
     /// Restores a secret or config.
     pub fn versioned(&mut self, class: Class, object: Versioned) {
         self.0.values_mut(class).insert(object);
+    }
+
+    /// Restores a secret to the trash.
+    pub fn deleted(&mut self, deleted: DeletedSecret) {
+        self.0.trash.insert(deleted);
     }
 
     /// Restores a service.

@@ -180,6 +180,9 @@ impl State {
         }
         self.refuse_api_secret(&object)?;
         stamp.event(class.into(), EventAction::Remove, id, object.name.shared());
+        if class.is_secret() {
+            self.keep_deleted(stamp, &object);
+        }
         self.values_mut(class).remove(id);
         self.drivers.remove(&id);
         self.canary_outcomes.remove(&id);
@@ -430,7 +433,9 @@ impl State {
                 }
             }
             SealedAt::Version(class, id, number) => {
-                let Some(object) = self.values(class).table.get(id) else { return };
+                let Some(object) = self.values(class).table.get(id) else {
+                    return self.reseal_deleted(id, number, sealed);
+                };
                 let mut object = Versioned::clone(object);
                 let version = object.versions.iter_mut().find(|version| version.number == number);
                 if let Some(version) = version.filter(|v| v.sealed.epoch < sealed.epoch) {

@@ -10,6 +10,7 @@ use crate::keys::seal::Sealed;
 use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
 use crate::secret::fields::Form;
+use crate::secret::trash::{TrashChange, TrashStep};
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
 use crate::service::task::HeldVersion;
@@ -25,6 +26,9 @@ use crate::state::command::{
 enum SimCommand {
     Create(u8, u8),
     Remove(u8),
+    /// Undeletes or purges a deleted secret.
+    Trash(u8, bool),
+    Rename(u8, u8),
     Rotate(Vec<u8>, u8, bool),
     Activate(u8, u8),
     Rollback(u8),
@@ -45,6 +49,8 @@ fn step() -> impl Strategy<Value = SimCommand> {
     prop_oneof![
         (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Create(n, name)),
         object.clone().prop_map(SimCommand::Remove),
+        (object.clone(), any::<bool>()).prop_map(|(n, purges)| SimCommand::Trash(n, purges)),
+        (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Rename(n, name)),
         (prop::collection::vec(object.clone(), 1..3), 0..3_u8, any::<bool>())
             .prop_map(|(ids, off, activate)| SimCommand::Rotate(ids, off, activate)),
         (object.clone(), 1..9_u8).prop_map(|(n, version)| SimCommand::Activate(n, version)),
@@ -109,6 +115,17 @@ fn action(state: &State, step: &SimCommand) -> Action {
             Action::Secret(SecretAction::Create(class, vec![secret]))
         }
         SimCommand::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
+        SimCommand::Trash(n, purges) => {
+            let step = if *purges { TrashStep::Purge } else { TrashStep::Undelete };
+            Action::Secret(SecretAction::Trash(TrashChange {
+                ids: vec![id(*n)],
+                seen: state.index(),
+                step,
+            }))
+        }
+        SimCommand::Rename(n, called) => {
+            Action::Secret(SecretAction::Rename(id(*n), name(*called)))
+        }
         SimCommand::Rotate(ids, off, activate) => {
             let version = |n: &u8| {
                 // Sometimes use the wrong version number.
@@ -212,6 +229,7 @@ fn invariant_every_grant_names_a_secret_and_a_version(state: &State) {
         for grant in &service.spec.task.grants {
             let secret =
                 state.secrets().get(grant.object).expect("a granted secret is not removed");
+            assert_eq!(grant.name, secret.name);
             assert!(secret.resolve(&grant.version).is_some(), "{grant:?} in {secret:?}");
         }
     }
@@ -225,9 +243,9 @@ fn invariant_names_are_found_whatever_their_case(state: &State) {
 }
 
 fn invariant_cached_totals_are_correct(state: &State) {
-    let memory: u64 = state.secrets().iter().map(|secret| secret.memory_bytes()).sum();
+    let memory: u64 = state.with_deleted(Class::Secret).map(Versioned::memory_bytes).sum();
     assert_eq!(state.memory_bytes(), memory);
-    let versions = state.secrets().iter().flat_map(|secret| &secret.versions);
+    let versions = state.with_deleted(Class::Secret).flat_map(|secret| &secret.versions);
     let old = versions.filter(|version| version.sealed.epoch < Epoch(3)).count();
     // The cluster's root key and two join tokens stay sealed under the first epoch throughout.
     assert_eq!(state.sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
@@ -270,6 +288,7 @@ fn restored(state: &State) -> State {
         .secrets()
         .iter()
         .for_each(|one| restoring.versioned(Class::Secret, Versioned::clone(one)));
+    state.trash().oldest_first().for_each(|one| restoring.deleted(one.clone()));
     state.services().iter().for_each(|service| restoring.service(Service::clone(service)));
     state.tasks().iter().for_each(|task| restoring.task(Task::clone(task)));
     restoring.finish()

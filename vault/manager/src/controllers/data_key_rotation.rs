@@ -211,7 +211,7 @@ fn next_batch(
         batch.add(what, &context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {
-        let all = state.of_class(class).iter();
+        let all = state.with_deleted(class);
         let all = all.flat_map(|object| object.versions.iter().map(move |one| (object.id, one)));
         for (object, version) in all.filter(|(_, version)| version.sealed.epoch < newest) {
             if batch.bytes >= RESEAL_BATCH_BYTES {

@@ -3,12 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::Names;
-use coffer_core::state::command::{Action, Actor};
+use coffer_core::access::{Names, SubjectName, Verb};
+use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
+use coffer_core::state::State;
+use coffer_core::state::command::{Action, Actor, Command, SecretAction};
 use coffer_core::state::growth::{CapacityError, Growth};
 use parking_lot::Mutex;
 
-use super::Manager;
+use super::{CallError, Manager};
+
+/// The maximum number of purges for one change. Concurrent changes may take the freed memory.
+const PURGE_ATTEMPTS: usize = 32;
+
+/// An exceeded limit, and the name prefix that it applies to, if any.
+type Shortage = (CapacityError, Option<Names>);
 
 /// The memory and tasks added by changes that this manager has proposed but that have not been
 /// applied yet. The key `None` holds the total, and the other keys hold a subtotal for each name
@@ -53,15 +61,65 @@ impl Drop for GrowthReservation<'_> {
 }
 
 impl Manager {
-    /// Reserves budget for a change, or rejects it if it does not fit.
-    pub(super) fn require_budget(
+    /// Reserves budget for a change, or rejects it if it does not fit even after the same team's
+    /// deleted secrets are purged.
+    pub(super) async fn require_budget(
         &self,
         actor: Option<&Actor>,
         action: &Action,
-    ) -> Result<Option<GrowthReservation<'_>>, CapacityError> {
-        // Use a view instead of locking the state, because adding up a large team's usage can be
-        // slow.
-        let (state, now) = (self.consensus.view().state, self.now());
+    ) -> Result<Option<GrowthReservation<'_>>, CallError> {
+        let mut purges = 0;
+        loop {
+            // Use a view instead of locking the state, because adding up a large team's usage can
+            // be slow.
+            let purging = {
+                let state = self.consensus.view().state;
+                match self.reserve(&state, actor, action) {
+                    Ok(reservation) => return Ok(reservation),
+                    Err((error, _)) if purges == PURGE_ATTEMPTS => return Err(error.into()),
+                    Err(shortage) => Box::pin(self.make_room(state, actor, action, shortage)),
+                }
+            };
+            purging.await?;
+            purges += 1;
+        }
+    }
+
+    /// Purges deleted secrets to end a shortage, or returns the shortage if that is not possible.
+    async fn make_room(
+        &self,
+        state: State,
+        actor: Option<&Actor>,
+        action: &Action,
+        (error, prefix): Shortage,
+    ) -> Result<(), CallError> {
+        let (now, seen) = (self.now(), state.index());
+        let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
+            let mut needs = state.needs(action, now).into_iter();
+            Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
+        });
+        let ids = name.map(|name| state.plan_room(&name, error));
+        let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
+        let rights = state.rights(actor, now);
+        let writer = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        drop(state);
+        for ids in ids.chunks(TRASH_BATCH_MAX) {
+            let step = TrashStep::MakeRoom(writer.clone());
+            let change = TrashChange { ids: ids.to_vec(), seen, step };
+            let action = Action::Secret(SecretAction::Trash(change));
+            // A refusal means that a concurrent change purged these secrets, so it is ignored.
+            self.consensus.propose(Command { at: now, request: None, actor: None, action }).await?;
+        }
+        self.catch_up().await.map(drop)
+    }
+
+    fn reserve(
+        &self,
+        state: &State,
+        actor: Option<&Actor>,
+        action: &Action,
+    ) -> Result<Option<GrowthReservation<'_>>, Shortage> {
+        let now = self.now();
         let own = state.growth(action);
         if own == Growth::default() {
             return Ok(None);
@@ -69,12 +127,13 @@ impl Manager {
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
         let (counted, under_way) = self.under_way.count(own, &prefixes);
         let all = under_way.get(&None).copied().unwrap_or_default();
-        state.check_capacity(actor, own, all, self.memory_budget)?;
+        state.check_capacity(actor, own, all, self.memory_budget).map_err(|error| (error, None))?;
         let share = Growth::share(self.memory_budget, self.prefix_share);
         let under_way: Vec<_> =
             under_way.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
         for prefix in &prefixes {
-            state.check_prefix_share(prefix, own, &under_way, share)?;
+            let checked = state.check_prefix_share(prefix, own, &under_way, share);
+            checked.map_err(|error| (error, Some(prefix.clone())))?;
         }
         Ok(Some(counted))
     }

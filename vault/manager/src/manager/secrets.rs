@@ -2,6 +2,8 @@
 //! command. Functions named after secrets also handle configs, depending on `class`.
 
 mod patch;
+mod transfer;
+mod trash;
 
 use coffer_core::id::{ENTROPY_BYTES, ObjectId};
 use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};

@@ -31,7 +31,7 @@ use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
-    level_to, needed, root, seat, service, token, workload,
+    level_to, needed, root, seat, service, token, trash, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -134,6 +134,10 @@ fn secret_action_to(action: &SecretAction) -> Stored {
         SecretAction::Remove(class, id) => {
             Stored::Remove(stored::OneValue { class: class_to(*class), id: id.to_string() })
         }
+        SecretAction::Purge(id) => Stored::PurgeSecret(id.to_string()),
+        SecretAction::Trash(change) => trash::change_to(change),
+        SecretAction::Rename(id, name) => trash::rename_to(*id, name),
+        SecretAction::Copy(source, copy) => trash::copy_to(*source, copy),
         SecretAction::Rotate(class, versions) => Stored::Rotate(stored::Rotate {
             class: class_to(*class),
             versions: versions.iter().map(new_version_to).collect(),
@@ -314,6 +318,10 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::Remove(one) => {
             Action::Secret(SecretAction::Remove(class_from(one.class)?, ObjectId::parse(&one.id)?))
         }
+        Stored::PurgeSecret(id) => Action::Secret(SecretAction::Purge(ObjectId::parse(&id)?)),
+        Stored::ChangeTrash(change) => Action::Secret(trash::change_from(change)?),
+        Stored::RenameSecret(rename) => Action::Secret(trash::rename_from(&rename)?),
+        Stored::CopySecret(copy) => Action::Secret(trash::copy_from(copy)?),
         Stored::Rotate(rotate) => Action::Secret(SecretAction::Rotate(
             class_from(rotate.class)?,
             all(rotate.versions, new_version_from)?,

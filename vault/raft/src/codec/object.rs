@@ -32,7 +32,7 @@ use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
-    level_to, needed, root, token, workload,
+    level_to, needed, root, token, trash, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
@@ -55,7 +55,8 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         let objects = state.of_class(class).iter();
         objects.map(move |object| Record::Value(versioned_to(class, object)))
     };
-    let values = of(Class::Secret).chain(of(Class::Config));
+    let deleted = state.trash().oldest_first().map(trash::deleted_to).map(Record::DeletedSecret);
+    let values = of(Class::Secret).chain(of(Class::Config)).chain(deleted);
     let drivers = state.drivers();
     let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
     let canaries = state.canary_outcomes();
@@ -127,6 +128,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             let class = class_from(value.class)?;
             state.versioned(class, versioned_from(value)?);
         }
+        Record::DeletedSecret(deleted) => state.deleted(trash::deleted_from(deleted)?),
         Record::Driver(driver) => {
             state.driver(ObjectId::parse(&driver.id)?, driver_from(&driver)?);
         }
@@ -237,7 +239,7 @@ pub(super) fn unlock_key_from(
     Ok(VersionedUnlockKey { version: key.version, key: sealed_from(key.key)? })
 }
 
-fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
+pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
     let versions = object.versions.iter().map(|version| stored::Version {
         number: version.number,
         created_at: version.created_at.nanos(),
@@ -266,7 +268,7 @@ fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
     }
 }
 
-fn versioned_from(value: stored::Value) -> Result<Versioned, CodecError> {
+pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecError> {
     let versions = value.versions.into_iter().map(|version| {
         Ok(Version {
             number: version.number,

@@ -15,6 +15,7 @@ pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
     let api = ApiChange { addr: Some(addr), names: Some(names), certificate: Some(certificate) };
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,
+        keep_deleted_secs: settings.keep_deleted_secs,
         labels: settings.labels.as_map().clone(),
         force_rotate: settings.force_rotate,
         api: api_to(&api).filter(|_| settings.api != ApiSettings::default()),
@@ -22,16 +23,24 @@ pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
 }
 
 pub(super) fn settings_from(stored: stored::Settings) -> Result<Settings, CodecError> {
-    let stored::Settings { task_history, labels, force_rotate, api: change } = stored;
+    let stored::Settings { task_history, keep_deleted_secs, labels, force_rotate, api: change } =
+        stored;
     let mut api = ApiSettings::default();
     api.apply(api_from(&change.unwrap_or_default())?);
-    Ok(Settings { task_history, labels: Labels::parse(labels)?, force_rotate, api })
+    Ok(Settings {
+        task_history,
+        keep_deleted_secs,
+        labels: Labels::parse(labels)?,
+        force_rotate,
+        api,
+    })
 }
 
 pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
     let labels = |labels: &Labels| stored::Labels { labels: labels.as_map().clone() };
     stored::ChangeSettings {
         task_history: change.task_history,
+        keep_deleted_secs: change.keep_deleted_secs,
         cert_expiry_secs: change.cert_expiry_secs,
         labels: change.labels.as_ref().map(labels),
         force_rotate: change.force_rotate,
@@ -40,11 +49,24 @@ pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
 }
 
 pub(super) fn change_from(stored: stored::ChangeSettings) -> Result<SettingsChange, CodecError> {
-    let stored::ChangeSettings { task_history, cert_expiry_secs, labels, force_rotate, api } =
-        stored;
+    let stored::ChangeSettings {
+        task_history,
+        keep_deleted_secs,
+        cert_expiry_secs,
+        labels,
+        force_rotate,
+        api,
+    } = stored;
     let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
     let api = api_from(&api.unwrap_or_default())?;
-    Ok(SettingsChange { task_history, cert_expiry_secs, labels, force_rotate, api })
+    Ok(SettingsChange {
+        task_history,
+        keep_deleted_secs,
+        cert_expiry_secs,
+        labels,
+        force_rotate,
+        api,
+    })
 }
 
 fn api_to(change: &ApiChange) -> Option<stored::ChangeApiPort> {

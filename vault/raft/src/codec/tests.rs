@@ -321,6 +321,7 @@ fn payloads_round_trip_and_match_golden_bytes() {
     let commands = actions()
         .into_iter()
         .chain(later_actions())
+        .chain(values::trash_actions())
         .chain(nodes::node_actions())
         .chain(delivery::actions())
         .chain(root::actions())

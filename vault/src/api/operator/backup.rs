@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use coffer_core::cluster::backups::{BackupChange, ScheduleChange};
 use coffer_core::limits::{
-    BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
+    BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE, BATCH_MAX,
 };
+use coffer_core::name::SecretName;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::recovery::backup::{self, Header, Key, Lock};
 use coffer_proto::v1;
@@ -24,6 +25,7 @@ use zeroize::Zeroizing;
 use super::swarm::{pending_key, would_change};
 use crate::api::convert::{self, request_context};
 use crate::api::errors;
+use crate::api::request_error::RequestError;
 use crate::node::{Daemon, InitError};
 
 /// The number of chunks buffered between the socket and the thread that encrypts or decrypts.
@@ -35,6 +37,12 @@ static ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 static NON_ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 
 type Pieces = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
+
+/// The options in the first chunk of an upload.
+struct RestoreOptions {
+    advertise_addr: String,
+    only: Vec<String>,
+}
 
 fn permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
     let busy = |_| Status::resource_exhausted("too many backups are in progress: try again later");
@@ -104,11 +112,11 @@ impl Backup for Daemon {
         if self.manager().is_ok() {
             return Err(errors::of_init(&InitError::Exists));
         }
-        let (contents, advertise) = read(request, |file, key| {
+        let (contents, options) = read(request, |file, key| {
             backup::open(file, key).map_err(|error| errors::of_backup(&error))
         })
         .await?;
-        let restored = Box::pin(self.restore(contents, &advertise)).await;
+        let restored = Box::pin(self.restore(contents, &options.advertise_addr)).await;
         let restored = restored.map_err(|error| errors::of_init(&error))?;
         Ok(Response::new(v1::RestoreBackupResponse {
             header: Some(to_message(&restored.header)),
@@ -116,6 +124,27 @@ impl Backup for Daemon {
             recovery_epoch: restored.recovery_epoch,
             pending_key: restored.locked.as_ref().map(pending_key),
         }))
+    }
+
+    async fn restore_secrets(
+        &self,
+        request: Request<Streaming<v1::BackupPiece>>,
+    ) -> Result<Response<v1::RestoreSecretsResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (contents, RestoreOptions { only, .. }) = read(request, |file, key| {
+            backup::open(file, key).map_err(|error| errors::of_backup(&error))
+        })
+        .await?;
+        if only.len() > BATCH_MAX {
+            return Err(RequestError::Batch { count: only.len() }.into());
+        }
+        let names: Result<Vec<_>, _> = only.iter().map(|name| SecretName::parse(name)).collect();
+        let (names, manager) = (names.map_err(RequestError::from)?, self.manager()?);
+        let restored = Box::pin(manager.restore_secrets(context, contents, &names)).await?;
+        let secrets = restored
+            .into_iter()
+            .map(|(name, number)| v1::RestoredSecret { name: name.to_string(), number });
+        Ok(Response::new(v1::RestoreSecretsResponse { secrets: secrets.collect() }))
     }
 
     async fn schedule(
@@ -159,16 +188,16 @@ fn to_message(header: &Header) -> v1::BackupHeader {
 }
 
 /// Runs `reading` on an uploaded backup, using the key in its first chunk. Returns the result and
-/// the advertise address from the request.
+/// the options from the request.
 async fn read<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
     reading: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
-) -> Result<(T, String), Status> {
+) -> Result<(T, RestoreOptions), Status> {
     let is_owner = convert::is_owner(&request);
     let mut pieces = request.into_inner();
     let first = next(&mut pieces).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
-    let v1::BackupPiece { identity, passphrase, advertise_addr, data } = first;
+    let v1::BackupPiece { identity, passphrase, advertise_addr, only, data } = first;
     let (identity, passphrase) = (Zeroizing::new(identity), Zeroizing::new(passphrase));
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
         return Err(Status::invalid_argument("the key is too long"));
@@ -203,7 +232,7 @@ async fn read<T: Send + 'static>(
     let read = reading.await.map_err(|error| Status::internal(error.to_string()))?;
     match failed {
         Some(status) => Err(status),
-        None => Ok((read?, advertise_addr)),
+        None => Ok((read?, RestoreOptions { advertise_addr, only })),
     }
 }
 

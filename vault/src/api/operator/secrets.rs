@@ -8,9 +8,9 @@ use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::{Named, SecretName};
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned, fields};
-use coffer_core::state::State;
 use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::filter::Filters;
+use coffer_core::state::{State, Transfer};
 use coffer_core::template;
 use coffer_manager::controllers::secret_drivers;
 use coffer_manager::{
@@ -20,7 +20,7 @@ use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use super::holders;
+use super::{holders, transfer, trash};
 use crate::api::convert::{self, Denied, needed, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
@@ -505,7 +505,7 @@ macro_rules! serve {
 }
 
 serve!(v1::configs_server::Configs, Class::Config,);
-serve!(
+serve! {
     v1::secrets_server::Secrets,
     Class::Secret,
     async fn read(
@@ -514,4 +514,37 @@ serve!(
     ) -> Result<Response<v1::ReadValuesResponse>, Status> {
         read_secrets(self, request).await
     }
-);
+
+    async fn list_deleted(
+        &self,
+        request: Request<v1::ListValuesRequest>,
+    ) -> Result<Response<v1::ListDeletedResponse>, Status> {
+        trash::list(self, request).await
+    }
+
+    async fn undelete(&self, request: Request<v1::UndeleteSecretsRequest>) -> ChangeResult {
+        trash::undelete(self, request).await
+    }
+
+    async fn purge(
+        &self,
+        request: Request<v1::RemoveValueRequest>,
+    ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
+        trash::purge(self, request).await
+    }
+
+    async fn plan_transfer(
+        &self,
+        request: Request<v1::PlanTransferRequest>,
+    ) -> Result<Response<v1::TransferPlan>, Status> {
+        transfer::plan(self, request).await
+    }
+
+    async fn rename(&self, request: Request<v1::TransferRequest>) -> ChangeResult {
+        transfer::apply(self, Transfer::Move, request).await
+    }
+
+    async fn copy(&self, request: Request<v1::TransferRequest>) -> ChangeResult {
+        transfer::apply(self, Transfer::Copy, request).await
+    }
+}

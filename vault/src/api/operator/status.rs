@@ -114,6 +114,7 @@ pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
         cert_expiry_secs: Some(certificate_lifetime_secs(cluster)),
         labels: Some(v1::Labels { labels: cluster.settings.labels.as_map().clone() }),
         force_rotate: Some(cluster.settings.force_rotate),
+        keep_deleted_secs: Some(cluster.settings.deleted_kept_secs()),
         api: None,
     }
 }

@@ -38,7 +38,7 @@ const MANAGER_WITHHELD: &str =
     "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
 const JOIN_CANCELED: &str =
     "the join was canceled, because this node left the cluster or was demoted";
-const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --api-addr, --autolock, --cert-expiry and --task-history-limit, and change them afterward with 'swarm update'";
+const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --api-addr, --autolock, --cert-expiry, --keep-deleted and --task-history-limit, and change them afterward with 'swarm update'";
 
 impl Daemon {
     /// Validates a request to enable the volume driver, before any change is made.
@@ -402,10 +402,17 @@ pub(super) fn pending_key(pending: &Locked) -> PendingUnlockKey {
 fn parse_settings(
     settings: Option<SwarmSettings>,
 ) -> Result<(SettingsChange, Option<ApiPortSecrets>), Status> {
-    let SwarmSettings { task_history_limit, cert_expiry_secs, labels, force_rotate, api } =
-        settings.unwrap_or_default();
+    let SwarmSettings {
+        task_history_limit,
+        cert_expiry_secs,
+        labels,
+        force_rotate,
+        keep_deleted_secs,
+        api,
+    } = settings.unwrap_or_default();
     let (labels, api) = (labels.map(|labels| labels.labels), api.unwrap_or_default());
     let change = SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
+        .and_then(|change| change.keeping_deleted(keep_deleted_secs))
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     Ok((SettingsChange { api: api_port::parse_change(&api)?, ..change }, api.secrets))
 }

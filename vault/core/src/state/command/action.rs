@@ -10,9 +10,11 @@ use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
 use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::keys::seal::{Epoch, Sealed};
+use crate::name::SecretName;
 use crate::node::seat::SeatChange;
 use crate::node::{ConfirmedAttributes, KeyPin, Node, NodeStatus, Role, WorkerDescription};
 use crate::secret::canary::Decision;
+use crate::secret::trash::TrashChange;
 use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
 use crate::service::task::TaskState;
@@ -41,7 +43,14 @@ pub enum Action {
 pub enum SecretAction {
     /// Creates the objects atomically.
     Create(Class, Vec<NewObject>),
+    /// Destroys a config, or moves a secret to the trash.
     Remove(Class, ObjectId),
+    /// Destroys a secret without moving it to the trash.
+    Purge(ObjectId),
+    Trash(TrashChange),
+    Rename(ObjectId, SecretName),
+    /// Creates a secret whose value is that of the given secret and version.
+    Copy((ObjectId, u32), Box<NewObject>),
     /// Adds new versions to several objects atomically, so tasks see either all of the new versions
     /// or none of them.
     Rotate(Class, Vec<NewVersion>),
@@ -192,11 +201,15 @@ impl SecretAction {
         let numbers = |all: &[(ObjectId, u32)]| all.iter().map(|(_, number)| *number).collect();
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
+            Self::Copy((_, number), _) => vec![*number, 1],
             Self::Read(versions) => numbers(versions),
             Self::EndCanary(decision) => numbers(&decision.targets),
             Self::DestroyVersion(_, one) => vec![one.number],
             Self::Create(..)
             | Self::Remove(..)
+            | Self::Purge(_)
+            | Self::Trash(_)
+            | Self::Rename(..)
             | Self::Activate(..)
             | Self::Rollback(..)
             | Self::Update(..) => Vec::new(),
@@ -211,7 +224,9 @@ impl SecretAction {
             Self::Rollback(_, ids) => ids.clone(),
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),
-            Self::Remove(_, id) => vec![*id],
+            Self::Remove(_, id) | Self::Purge(id) | Self::Rename(id, _) => vec![*id],
+            Self::Trash(change) => change.ids.clone(),
+            Self::Copy((source, _), copy) => vec![*source, copy.id],
             Self::DestroyVersion(_, one) => vec![one.id],
             Self::Update(_, update) => vec![update.id],
         }

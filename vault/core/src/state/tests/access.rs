@@ -9,6 +9,7 @@ mod programs;
 mod properties;
 mod requests;
 mod tenants;
+mod trash;
 
 use coffer_pki::public::KeyDigest as SessionKey;
 use coffer_pki::ssh::Fingerprint;

@@ -164,7 +164,7 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
         open(&context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {
-        for object in state.of_class(class).iter() {
+        for object in state.with_deleted(class) {
             for version in &object.versions {
                 let (kind, number) = (seal::Kind::of_values(class), version.number);
                 let context =

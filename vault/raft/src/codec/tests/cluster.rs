@@ -12,6 +12,7 @@ pub(super) fn settings() -> SettingsChange {
     let (task_history, cert_expiry_secs) = (Some(0), Some(7_200));
     SettingsChange {
         task_history,
+        keep_deleted_secs: None,
         cert_expiry_secs,
         labels: Some(labels()),
         force_rotate: Some(3),

@@ -2,6 +2,7 @@
 
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::fields::Form;
+use coffer_core::secret::trash::{TrashChange, TrashStep};
 use coffer_core::state::command::{ClusterAction, SecretAction};
 
 use super::*;
@@ -66,6 +67,27 @@ fn driver_is_kept_until_its_secret_is_removed() {
     assert_eq!((driver.name.as_str(), driver.refresh_secs), ("safe", 60));
     apply(&mut restored, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
     assert_eq!(restored.drivers().count(), 0);
+    let mut restoring = StateBuilder::default();
+    records_of(&restored).for_each(|record| restore(record, &mut restoring).unwrap());
+    let deleted = restored.trash().get(template().id).unwrap();
+    assert_eq!(restoring.finish().trash().get(template().id), Some(deleted));
+}
+
+/// Returns the actions that undelete, purge, rename and copy secrets.
+pub(super) fn trash_actions() -> [(&'static str, Action); 7] {
+    let id = ObjectId::from_entropy([4; 17]);
+    let trash = |step| SecretAction::Trash(TrashChange { ids: vec![id], seen: 7, step });
+    let writer = coffer_core::access::SubjectName::parse("alice").ok();
+    [
+        ("purge", SecretAction::Purge(id)),
+        ("trash-undelete", trash(TrashStep::Undelete)),
+        ("trash-purge", trash(TrashStep::Purge)),
+        ("trash-expire", trash(TrashStep::Expire)),
+        ("trash-make-room", trash(TrashStep::MakeRoom(writer))),
+        ("rename", SecretAction::Rename(id, name("new"))),
+        ("copy", SecretAction::Copy((id, 3), Box::new(template()))),
+    ]
+    .map(|(name, action)| (name, Action::Secret(action)))
 }
 
 pub(super) fn rotate() -> Action {

@@ -280,6 +280,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     let numbers: Vec<u16> = match text {
         "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
         "open" => vec![OPEN_CALL],
+        "purge" => vec![0, Call::SecretsPurge.number()],
         "audit" | "canary" => vec![0],
         _ => CALLS
             .iter()

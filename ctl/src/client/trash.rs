@@ -1,0 +1,61 @@
+//! Calls that undelete, purge, rename and copy secrets.
+
+use coffer_core::secret::Class;
+use coffer_core::state::Transfer;
+use coffer_proto::v1;
+
+use super::{CallError, Client, all_pages};
+
+impl Client {
+    /// Lists the deleted secrets that match the filters, by name and then oldest first.
+    pub(crate) async fn list_deleted(
+        &self,
+        filters: Vec<(String, String)>,
+    ) -> Result<Vec<v1::DeletedSecret>, CallError> {
+        let filters: Vec<_> =
+            filters.into_iter().map(|(key, value)| v1::Filter { key, value }).collect();
+        let page = async |after| {
+            let request =
+                v1::ListValuesRequest { after, filters: filters.clone(), ..Default::default() };
+            let page: v1::ListDeletedResponse =
+                self.call(Class::Secret, "ListDeleted", request).await?;
+            Ok((page.secrets, page.next))
+        };
+        all_pages("deleted secrets", page).await
+    }
+
+    pub(crate) async fn undelete_secrets(&self, references: Vec<String>) -> Result<(), CallError> {
+        self.change(Class::Secret, "Undelete", v1::UndeleteSecretsRequest { references }).await
+    }
+
+    pub(crate) async fn purge_secret(
+        &self,
+        reference: &str,
+    ) -> Result<v1::PurgeSecretResponse, CallError> {
+        let request = v1::RemoveValueRequest { reference: reference.to_owned() };
+        self.call(Class::Secret, "Purge", request).await
+    }
+
+    pub(crate) async fn plan_transfer(
+        &self,
+        how: Transfer,
+        source: String,
+        target: String,
+    ) -> Result<v1::TransferPlan, CallError> {
+        let request = v1::PlanTransferRequest { source, target, is_move: how == Transfer::Move };
+        self.call(Class::Secret, "PlanTransfer", request).await
+    }
+
+    pub(crate) async fn transfer_secret(
+        &self,
+        how: Transfer,
+        source: String,
+        target: String,
+    ) -> Result<(), CallError> {
+        let call = match how {
+            Transfer::Move => "Rename",
+            Transfer::Copy => "Copy",
+        };
+        self.change(Class::Secret, call, v1::TransferRequest { source, target }).await
+    }
+}

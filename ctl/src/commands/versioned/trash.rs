@@ -1,0 +1,95 @@
+//! `secret ls --deleted`, `secret undelete` and `secret rm --purge`.
+
+use coffer_core::name::Folded;
+use coffer_core::secret::Class;
+use coffer_core::secret::trash::TRASH_BATCH_MAX;
+use coffer_proto::v1::DeletedSecret;
+
+use crate::args::ListArgs;
+use crate::client::Client;
+use crate::commands::each;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
+use crate::{clock, human, natural, out};
+
+/// The ID is never shortened or omitted, because only the full ID selects one of several deleted
+/// secrets with the same name.
+const COLUMNS: &[Column] = &[
+    shown("ID", "ID"),
+    shown("Name", "NAME"),
+    shown("DeletedAt", "DELETED"),
+    shown("ExpiresAt", "KEPT UNTIL"),
+    hidden("Labels", "LABELS"),
+];
+
+pub(super) async fn list(
+    host: &Host,
+    class: Class,
+    filters: Vec<(String, String)>,
+    args: &ListArgs,
+) -> Result<(), Failure> {
+    if !class.is_secret() {
+        return Err(Failure::new("--deleted is only for secrets: removed configs are not kept"));
+    }
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let mut found = Client::connect(host).await?.list_deleted(filters).await?;
+    found.sort_by(|a, b| natural::compare(&a.name, &b.name));
+    let now = clock::now_ns();
+    let row = |DeletedSecret { id, name, labels, deleted_at, expires_at, .. }| {
+        let (age, until) = (human::age(now, deleted_at), human::to_the_second(expires_at));
+        Row { cells: vec![id, name, age, until, labels_cell(&labels)], labels, mark: "" }
+    };
+    Listing { columns: COLUMNS, rows: found.into_iter().map(row).collect() }.print(&format)
+}
+
+pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    each::print_done(references, async |reference| {
+        if client.purge_secret(reference).await?.has_deleted {
+            out::error_line(format_args!(
+                "Earlier secrets named {reference} can still be undeleted. Repeat the command to destroy them too."
+            ));
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub(crate) async fn undelete(
+    host: &Host,
+    prefix: Option<String>,
+    references: &[String],
+) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    if let Some(prefix) = prefix {
+        return undelete_prefix(&client, &prefix).await;
+    }
+    each::print_done(references, async |one| client.undelete_secrets(vec![one.to_owned()]).await)
+        .await
+}
+
+/// Restores the most recently deleted secret of each name with this prefix.
+async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
+    let found = client.list_deleted(vec![("name".to_owned(), prefix.to_owned())]).await?;
+    if found.is_empty() {
+        return Err(Failure::new(format_args!(
+            "no deleted secret starts with {prefix}; see: coffer secret ls --deleted"
+        )));
+    }
+    let by_name = found.chunk_by(|a, b| Folded::of(&a.name) == Folded::of(&b.name));
+    let (taken, free): (Vec<_>, Vec<_>) =
+        by_name.filter_map(<[_]>::last).partition(|one| one.is_name_taken);
+    for batch in free.chunks(TRASH_BATCH_MAX) {
+        client.undelete_secrets(batch.iter().map(|one| one.id.clone()).collect()).await?;
+        batch.iter().try_for_each(|one| out::progress(&one.name))?;
+    }
+    if taken.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<_> = taken.iter().map(|one| one.name.as_str()).collect();
+    Err(Failure::new(format_args!(
+        "cannot undelete {}: the name is in use. Rename the existing secret first with 'coffer secret mv'",
+        names.join(", ")
+    )))
+}

@@ -1,0 +1,161 @@
+//! Tests for undeleting, purging, renaming and copying secrets.
+
+use super::*;
+use crate::cluster::api_port::{ApiCertificate, ApiChange};
+use crate::secret::trash::{TrashChange, TrashStep};
+use crate::state::growth::{CapacityError, Growth};
+
+fn name(text: &str) -> SecretName {
+    SecretName::parse(text).unwrap()
+}
+
+fn remove(name: &str) -> Action {
+    Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))
+}
+
+fn trash(step: TrashStep, names: &[&str]) -> Action {
+    let ids = names.iter().map(|name| id_of(name)).collect();
+    Action::Secret(SecretAction::Trash(TrashChange { ids, seen: u64::MAX, step }))
+}
+
+fn rename(from: &str, to: &str) -> Action {
+    Action::Secret(SecretAction::Rename(id_of(from), name(to)))
+}
+
+fn copy(from: &str, to: &str) -> Action {
+    Action::Secret(SecretAction::Copy((id_of(from), 1), Box::new(new_secret(9, to))))
+}
+
+fn with_deleted(names: &[&str]) -> World {
+    let mut world = shop();
+    world.root(names.iter().flat_map(|name| [secret(name), remove(name)]));
+    world
+}
+
+#[test]
+fn undelete_purge_move_and_copy_check_every_right() {
+    let mut world = with_deleted(&["shop-old", "bank-old"]);
+    let extra = ["app developer own-*", "ci developer own-*", "ops developer own-*"];
+    let both = ["ops reader shop-*", "ops deployer shop-*"];
+    world.root(extra.into_iter().chain(both).map(|text| give(text, FOREVER)));
+    for (who, action, expected) in [
+        ("dev", trash(TrashStep::Undelete, &["shop-old"]), ""),
+        ("ci", trash(TrashStep::Undelete, &["shop-old"]), "may not write secret/shop-old"),
+        ("dev", trash(TrashStep::Undelete, &["shop-old", "bank-old"]), "not visible"),
+        ("dev", trash(TrashStep::Purge, &["shop-old"]), ""),
+        ("ci", trash(TrashStep::Purge, &["shop-old"]), "may not remove"),
+        ("ci", Action::Secret(SecretAction::Purge(id_of("shop-db"))), "may not remove"),
+        ("dev", Action::Secret(SecretAction::Purge(id_of("shop-db"))), "is in use"),
+        ("dev", trash(TrashStep::MakeRoom(None), &["bank-old"]), "may not write cluster"),
+        ("ci", copy("shop-db", "own-db"), "may not read"),
+        ("app", copy("shop-db", "own-db"), "may not use"),
+        ("ops", copy("shop-db", "own-db"), ""),
+        ("ops", rename("shop-db", "own-db"), "may not remove"),
+        ("dev", copy("bank-old", "shop-new"), "not found"),
+        ("dev", copy("shop-db", "bank-db"), "may not write"),
+        ("dev", rename("shop-db", "bank-db"), "may not write"),
+        ("dev", copy("shop-db", "SHOP-key"), "already exists"),
+        ("dev", rename("shop-db", "SHOP-key"), "already exists"),
+        ("dev", rename("shop-db", "SHOP-db"), ""),
+    ] {
+        let error = world.error_for(who, action.clone());
+        let fits = error.contains(expected) && error.is_empty() == expected.is_empty();
+        assert!(fits, "{who}: {action:?}: {error}");
+    }
+}
+
+#[test]
+fn old_name_gives_no_access_after_a_rename() {
+    let (mut world, web) = (shop(), id_of("shop-web"));
+    world.root([update(reading("shop-web", &["shop-key"]))]);
+    let spec_index = world.state.services().get(web).unwrap().spec_index;
+    world.root([rename("shop-db", "bank-moved"), rename("shop-key", "shop-new")]);
+    let service = world.state.services().get(web).unwrap();
+    let grants = service.task_specs().flat_map(|spec| &spec.grants);
+    let grants: Vec<_> = grants.map(|one| (one.name.as_str(), one.target.as_str())).collect();
+    assert_eq!(grants, [("shop-new", "shop-key"), ("bank-moved", "shop-db")]);
+    assert_eq!(service.spec_index, spec_index);
+
+    let rollback = Action::Service(ServiceAction::Rollback(web.into(), None));
+    assert!(world.error_for("dev", rollback.clone()).contains("may not use secret/bank-moved"));
+    assert_eq!(world.error_for("boss", rollback), "");
+    let by_old_name = create(reading("shop-thief", &["shop-db"]));
+    assert_eq!(world.error_for("dev", by_old_name), "secret not found: shop-db");
+}
+
+#[test]
+fn only_admins_rename_the_api_ports_secrets() {
+    let (mut world, key) = (shop(), id_of("shop-key"));
+    let certificate = Some(ApiCertificate::Secrets { chain: key, key });
+    let api = ApiChange { certificate, ..ApiChange::default() };
+    let change = SettingsChange { api, ..SettingsChange::default() };
+    world.root([Action::Cluster(ClusterAction::Configure(change))]);
+    assert!(world.error_for("dev", rename("shop-key", "shop-new")).contains("API port"));
+    assert_eq!(world.error_for("boss", rename("shop-key", "shop-new")), "");
+}
+
+#[test]
+fn driver_survives_undeletion_and_prevents_a_rename() {
+    let mut world = shop();
+    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
+    let object = NewObject { id: id_of("a"), driver, ..new_secret(0, "a") };
+    world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![object])), remove("a")]);
+    world.root([trash(TrashStep::Undelete, &["a"])]);
+    assert!(world.error_for("boss", rename("a", "b")).contains("its driver"));
+}
+
+#[test]
+fn deleted_secret_expires_after_seven_days() {
+    let mut world = with_deleted(&["a"]);
+    world.now = world.later(7 * 86_400 - 1);
+    assert_eq!(world.state.expired_secrets(world.now), []);
+    assert_eq!(world.apply(None, trash(TrashStep::Expire, &["a"])), Err(Refusal::OutOfSequence));
+    world.now = world.later(1);
+    assert_eq!(world.state.expired_secrets(world.now), [id_of("a")]);
+    world.root([trash(TrashStep::Expire, &["a"])]);
+    assert_eq!(world.state.memory_bytes(), shop().state.memory_bytes());
+}
+
+#[test]
+fn delayed_purge_spares_a_secret_removed_again() {
+    let mut world = with_deleted(&["a"]);
+    let (ids, seen) = (vec![id_of("a")], world.state.index());
+    world.root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
+    let late = SecretAction::Trash(TrashChange { ids, seen, step: TrashStep::MakeRoom(None) });
+    assert_eq!(world.apply(None, Action::Secret(late)), Err(Refusal::OutOfSequence));
+}
+
+#[test]
+fn pressure_selects_only_the_same_teams_oldest() {
+    let world = with_deleted(&["shop-z", "x", "shop-a", "b"]);
+    let size = world.state.trash().get(id_of("shop-z")).unwrap().secret.memory_bytes();
+    for (name, excess, expected) in [
+        ("shop-new", 1, &["shop-z"][..]),
+        ("shop-new", size + 1, &["shop-z", "shop-a"]),
+        ("shop-new", 2 * size + 1, &[]),
+        ("new", size + 1, &["x", "b"]),
+    ] {
+        let error = CapacityError::Memory { used: 1_000 + excess, budget: 1_000 };
+        let expected: Vec<_> = expected.iter().map(|name| id_of(name)).collect();
+        assert_eq!(world.state.plan_room(name, error), expected, "{name} {excess}");
+    }
+}
+
+#[test]
+fn move_into_another_team_counts_toward_its_quota() {
+    let state = shop().state;
+    assert_eq!(state.growth(&rename("shop-db", "shop-x")), Growth::default());
+    let size = state.secrets().get(id_of("bank-db")).unwrap().memory_bytes();
+    assert_eq!(state.growth(&rename("bank-db", "shop-x")).memory_bytes, size);
+}
+
+#[test]
+fn gains_include_group_members_and_longer_access() {
+    let mut world = World::of(&["ann", "bob reader to-*", "cat reader *"]);
+    world.root([join("team", "ann"), give("team deployer to-*", FOREVER)]);
+    world.root([give("bob reader from-*", world.later(60))]);
+    let gains = world.state.policy().gains(&name("from-a"), &name("to-a"), world.now);
+    let expected = [(Verb::Read, "bob"), (Verb::Use, "ann")];
+    let expected = expected.map(|(verb, who)| (vec![Verb::See, verb], vec![subject(who)]));
+    assert_eq!(Vec::from_iter(gains), expected);
+}

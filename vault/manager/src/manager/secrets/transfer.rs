@@ -1,0 +1,164 @@
+//! Renames and copies secrets, and copies them out of a backup. Values stay on this manager.
+
+use coffer_core::access::RefusalKind;
+use coffer_core::keys::seal::{self, Kind, Plaintext, SealContext};
+use coffer_core::labels::Labels;
+use coffer_core::limits::REQUEST_BYTES_MAX;
+use coffer_core::name::SecretName;
+use coffer_core::secret::{Class, Version, Versioned};
+use coffer_core::state::command::{Action, Refusal, SecretAction};
+use coffer_core::state::{State, Transfer};
+use coffer_core::time::Timestamp;
+
+use super::{NewSecret, NextVersion, Readers};
+use crate::manager::{
+    AccessError, CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueError,
+};
+use crate::recovery::backup::Contents;
+
+/// The prefix of the labels that tie a secret to a stack or service, with which it is removed.
+const OWNER_LABELS: &str = "com.docker.";
+
+impl Manager {
+    /// Renames a secret. Its ID, versions and grants are kept.
+    pub async fn rename_secret(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        name: SecretName,
+    ) -> Result<Changed, CallError> {
+        let id = self.find_value(&context, Class::Secret, reference).await?;
+        self.change(context, vec![id], Action::Secret(SecretAction::Rename(id, name))).await
+    }
+
+    /// Creates a secret from the current version of another.
+    pub async fn copy_secret(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        name: SecretName,
+    ) -> Result<Changed, AccessError> {
+        let state = self.read().await?.state;
+        let rights = self.rights(&state, &context);
+        let source = rights.find_source(&state, Transfer::Copy, reference, &name);
+        let source = source.map_err(CallError::from)?;
+        let version = readable_current(&state, source, self.now())?;
+        let value = self.open_version(Class::Secret, source.id, version)?;
+        let value = Plaintext::new(value.expose().to_vec());
+        let mut labels = source.labels.as_map().clone();
+        labels.retain(|key, _| !key.starts_with(OWNER_LABELS));
+        let labels = Labels::parse(labels).map_err(CallError::from)?;
+        let drafts = [NewSecret { name, labels, ..draft_of(source, version, value) }];
+        for _ in 0..SEAL_ATTEMPTS {
+            let copy = self.seal_first(Class::Secret, &drafts)?.pop().expect("there is one draft");
+            let action = SecretAction::Copy((source.id, version.number), Box::new(copy));
+            match self.act_for(context.clone(), Action::Secret(action)).await {
+                Err(CallError::Refused(Refusal::OldKey)) => {}
+                other => return Ok(other?),
+            }
+        }
+        Err(CallError::from(Refusal::OldKey).into())
+    }
+
+    /// Makes the values that these secrets have in a backup current, and returns their new version
+    /// numbers. The existing secrets change atomically, and then the missing ones are created.
+    pub async fn restore_secrets(
+        &self,
+        context: RequestContext,
+        backup: Contents,
+        names: &[SecretName],
+    ) -> Result<Vec<(SecretName, u32)>, AccessError> {
+        let drafts = drafts_from(&backup, names)?;
+        drop(backup);
+        let state = self.read().await?.state;
+        let (mut missing, mut existing, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+        for draft in drafts {
+            let Some(secret) = state.secrets().by_name(&draft.name.folded()) else {
+                missing.push(draft);
+                continue;
+            };
+            let NewSecret { name, value, is_object, is_template, .. } = draft;
+            if is_template != secret.is_template {
+                return Err(invalid(format!(
+                    "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
+                )));
+            }
+            let reference = secret.id.to_string();
+            versions.push(NextVersion { reference, value, is_object, expected: None });
+            existing.push(name);
+        }
+        let mut restored = Vec::new();
+        if !versions.is_empty() {
+            let rotating =
+                self.rotate_secrets(context.clone(), Class::Secret, versions, Readers::All, None);
+            restored.extend(existing.into_iter().zip(rotating.await?.numbers));
+        }
+        if !missing.is_empty() {
+            let is_partial = !restored.is_empty();
+            restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
+            match self.create_secrets(context, Class::Secret, missing).await {
+                Err(error) if is_partial => {
+                    return Err(invalid(format!(
+                        "the existing secrets were restored, but creating the others failed: {error}"
+                    )));
+                }
+                created => created?,
+            };
+        }
+        Ok(restored)
+    }
+}
+
+/// Decrypts the current version of each of these secrets in a backup.
+fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>, AccessError> {
+    let (state, cluster) = (&backup.view.state, backup.header.cluster);
+    let (mut drafts, mut bytes) = (Vec::new(), 0);
+    for name in names {
+        let secret = state.secrets().by_name(&name.folded()).ok_or_else(|| {
+            invalid(format!("the backup has no secret named '{name}'; nothing was restored"))
+        })?;
+        let version = readable_current(state, secret, backup.header.taken_at)?;
+        let Version { number, sealed, .. } = version;
+        let labels_bytes = usize::try_from(secret.labels.memory_bytes()).unwrap_or_default();
+        bytes += sealed.text.len() + name.as_str().len() + labels_bytes;
+        if bytes > REQUEST_BYTES_MAX {
+            return Err(invalid(format!(
+                "these secrets have more than {REQUEST_BYTES_MAX} bytes: restore fewer at a time"
+            )));
+        }
+        let kind = Kind::of_values(Class::Secret);
+        let context = SealContext { cluster, kind, object: secret.id, version: *number };
+        let key = backup.keyring.key(sealed.epoch);
+        let key = key.ok_or(ValueError::Epoch { epoch: sealed.epoch.0 })?;
+        let value = seal::open(key, &context, sealed).map_err(ValueError::from)?;
+        let driver = state.driver(secret.id).map(|driver| driver.as_ref().clone());
+        drafts.push(NewSecret { driver, ..draft_of(secret, version, value) });
+    }
+    Ok(drafts)
+}
+
+fn readable_current<'a>(
+    _state: &State,
+    secret: &'a Versioned,
+    _now: Timestamp,
+) -> Result<&'a Version, AccessError> {
+    let name = &secret.name;
+    let current = secret.current_version();
+    current.ok_or_else(|| invalid(format!("secret '{name}' has no readable current version")))
+}
+
+fn draft_of(secret: &Versioned, version: &Version, value: Plaintext) -> NewSecret {
+    NewSecret {
+        name: secret.name.clone(),
+        labels: secret.labels.clone(),
+        limit: secret.limit,
+        is_template: secret.is_template,
+        driver: None,
+        value,
+        is_object: version.form.is_object(),
+    }
+}
+
+fn invalid(text: String) -> AccessError {
+    CallError::Refused(RefusalKind::Invalid.because(text).into()).into()
+}

@@ -1,0 +1,49 @@
+//! Undeletes and purges secrets.
+
+use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
+use coffer_core::state::command::{Action, SecretAction};
+
+use crate::manager::{CallError, Changed, Manager, RequestContext};
+
+impl Manager {
+    /// Atomically restores deleted secrets. A name selects the one that was deleted last.
+    pub async fn undelete_secrets(
+        &self,
+        context: RequestContext,
+        references: &[String],
+    ) -> Result<Changed, CallError> {
+        let state = self.read().await?.state;
+        let (rights, mut ids) = (self.rights(&state, &context), Vec::new());
+        for reference in references {
+            ids.extend(rights.find_deleted(&state, reference, 1)?);
+        }
+        let change = TrashChange { ids, seen: state.index(), step: TrashStep::Undelete };
+        drop(state);
+        self.act_for(context, Action::Secret(SecretAction::Trash(change))).await
+    }
+
+    /// Destroys a secret or, if there is none, all deleted secrets with this name or ID. Also
+    /// returns the number of deleted secrets that still have the name.
+    pub async fn purge_secret(
+        &self,
+        context: RequestContext,
+        reference: &str,
+    ) -> Result<(Changed, usize), CallError> {
+        let state = self.read().await?.state;
+        let rights = self.rights(&state, &context);
+        let deleted = rights.find_deleted(&state, reference, usize::MAX).unwrap_or_default();
+        let (live, seen) = (rights.find_to_purge(&state, reference)?, state.index());
+        drop(state);
+        if let Some(id) = live {
+            let changed = self.act_for(context, Action::Secret(SecretAction::Purge(id))).await?;
+            return Ok((changed, deleted.len()));
+        }
+        let mut changed = Changed::default();
+        for ids in deleted.chunks(TRASH_BATCH_MAX) {
+            let change = TrashChange { ids: ids.to_vec(), seen, step: TrashStep::Purge };
+            let action = Action::Secret(SecretAction::Trash(change));
+            changed = self.act_for(context.clone(), action).await?;
+        }
+        Ok((changed, 0))
+    }
+}

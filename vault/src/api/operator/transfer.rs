@@ -1,0 +1,67 @@
+//! The calls of the `Secrets` service that rename and copy secrets.
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::name::SecretName;
+use coffer_core::state::{State, Transfer};
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert::{self, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+/// The maximum number of subjects that are listed by name for each set of rights.
+const SUBJECTS_NAMED: usize = 100;
+
+pub(super) async fn plan(
+    daemon: &Daemon,
+    request: Request<v1::PlanTransferRequest>,
+) -> Result<Response<v1::TransferPlan>, Status> {
+    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let v1::PlanTransferRequest { source, target, is_move } = request.into_inner();
+    let target = SecretName::parse(&target).map_err(RequestError::from)?;
+    let how = if is_move { Transfer::Move } else { Transfer::Copy };
+    let source = rights.find_source(&view.state, how, &source, &target).or_status()?;
+    let compare = |from, to| gains(&view.state, &rights, [from, to], manager.now());
+    let plan = v1::TransferPlan {
+        id: source.id.to_string(),
+        gains: compare(&source.name, &target),
+        losses: if is_move { compare(&target, &source.name) } else { Vec::new() },
+    };
+    Ok(convert::response_for_named_object(plan, source.id, source.name.as_str()))
+}
+
+/// Lists who has more rights on `to` than on `from`. A caller who may not see who has access to
+/// `to` only receives counts.
+fn gains(
+    state: &State,
+    rights: &Rights,
+    [from, to]: [&SecretName; 2],
+    now: Timestamp,
+) -> Vec<v1::TransferEffect> {
+    let named = if rights.may(Verb::See, Kind::Access, to.as_str()) { SUBJECTS_NAMED } else { 0 };
+    let all = state.policy().gains(from, to, now).into_iter();
+    all.map(|(verbs, subjects)| v1::TransferEffect {
+        verbs: verbs.iter().map(ToString::to_string).collect(),
+        subjects: subjects.iter().take(named).map(ToString::to_string).collect(),
+        unnamed: subjects.len().saturating_sub(named).try_into().unwrap_or(u64::MAX),
+    })
+    .collect()
+}
+
+pub(super) async fn apply(
+    daemon: &Daemon,
+    how: Transfer,
+    request: Request<v1::TransferRequest>,
+) -> Result<Response<v1::ChangeResponse>, Status> {
+    let (context, manager) = (request_context(&request, &[])?, daemon.manager()?);
+    let v1::TransferRequest { source, target } = request.into_inner();
+    let target = SecretName::parse(&target).map_err(RequestError::from)?;
+    let changed = match how {
+        Transfer::Move => manager.rename_secret(context, &source, target).await?,
+        Transfer::Copy => manager.copy_secret(context, &source, target).await?,
+    };
+    Ok(Response::new(v1::ChangeResponse { index: changed.index }))
+}

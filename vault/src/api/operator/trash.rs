@@ -1,0 +1,72 @@
+//! The calls of the `Secrets` service that list, undelete and purge deleted secrets.
+
+use coffer_core::access::Kind;
+use coffer_core::name::Folded;
+use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashPosition};
+use coffer_core::secret::{Class, Versioned};
+use coffer_core::state::filter::Filters;
+use coffer_proto::v1;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert::{self, request_context};
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+pub(super) async fn list(
+    daemon: &Daemon,
+    request: Request<v1::ListValuesRequest>,
+) -> Result<Response<v1::ListDeletedResponse>, Status> {
+    let (_, view, rights) = daemon.view_for(&request).await?;
+    let (state, request) = (&view.state, request.into_inner());
+    let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
+    let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
+    let after = parse_cursor(&request.after);
+    let mut page = convert::Page::of(convert::page(request.limit, "").1);
+    let visible = rights.visible(Kind::Secret).into_iter();
+    for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
+        let Versioned { id, name, labels, .. } = &deleted.secret;
+        if !filters.admit(*id, &name.folded(), labels) {
+            continue;
+        }
+        let message = v1::DeletedSecret {
+            id: id.to_string(),
+            name: name.to_string(),
+            labels: labels.as_map().clone(),
+            deleted_at: convert::nanos(deleted.deleted_at()),
+            expires_at: convert::nanos(state.expiry_of(deleted)),
+            is_name_taken: state.secrets().by_name(&name.folded()).is_some(),
+        };
+        let cursor = format!("{} {name}", deleted.index());
+        if !page.push_taking(&cursor, message, labels.memory_bytes()) {
+            break;
+        }
+    }
+    let (secrets, next) = page.finish();
+    Ok(Response::new(v1::ListDeletedResponse { secrets, next }))
+}
+
+fn parse_cursor(text: &str) -> Option<TrashPosition> {
+    let (index, name) = text.split_once(' ')?;
+    Some((Folded::of(name), index.parse().ok()?))
+}
+
+pub(super) async fn undelete(
+    daemon: &Daemon,
+    request: Request<v1::UndeleteSecretsRequest>,
+) -> Result<Response<v1::ChangeResponse>, Status> {
+    let (context, references) = (request_context(&request, &[])?, request.into_inner().references);
+    if !(1..=TRASH_BATCH_MAX).contains(&references.len()) {
+        return Err(Status::invalid_argument(format!("expected 1 to {TRASH_BATCH_MAX} secrets")));
+    }
+    let index = daemon.manager()?.undelete_secrets(context, &references).await?.index;
+    Ok(Response::new(v1::ChangeResponse { index }))
+}
+
+pub(super) async fn purge(
+    daemon: &Daemon,
+    request: Request<v1::RemoveValueRequest>,
+) -> Result<Response<v1::PurgeSecretResponse>, Status> {
+    let (context, reference) = (request_context(&request, &[])?, request.into_inner().reference);
+    let (changed, left) = daemon.manager()?.purge_secret(context, &reference).await?;
+    Ok(Response::new(v1::PurgeSecretResponse { index: changed.index, has_deleted: left > 0 }))
+}
