@@ -281,3 +281,4 @@ fn invalid_save_request_writes_no_file() {
 mod certificates;
 mod locked;
 mod scheduled;
+mod secrets;

@@ -1,1 +1,86 @@
-//! Tests of moves.
+//! Tests for renaming and copying secrets.
+
+use coffer_tests::{cluster, wait_until};
+
+use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+use crate::end_to_end::credentials::{self, read_credential, request_credential};
+
+#[test]
+fn grants_follow_a_rename_without_a_restart() {
+    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let node = &nodes[1 - cluster::leader(&[&nodes[0], &nodes[1]])];
+    node.secret("db", b"one");
+    let template = words("secret create --template-driver golang url -");
+    node.coffer_reading(&template, br#"<{{ secret "db" }}>"#).succeeded();
+    let script = "cd /run/secrets; while :; do echo $(cat db url); sleep 0.2; done";
+    node.service("web", &["db", "url"], script);
+    node.logs_with("web", "one<one>");
+    let task = as_root(node, "service ps -q web");
+
+    assert_eq!(as_root(node, "secret mv db prod/shop/pw"), "No one gains access.\nprod/shop/pw");
+    node.secret("db", b"unrelated");
+    as_root(node, "service update -d --label-add a=b web");
+    node.coffer_reading(&words("secret rotate --wait prod/shop/pw -"), b"two").succeeded();
+    node.logs_with("web", "two<two>");
+    assert_eq!(as_root(node, "service ps -q web"), task);
+    refused(node.coffer(&words("secret rm prod/shop/pw")), "in use");
+    for name in ["db", "prod/shop/pw"] {
+        wait_until("both names lead to the whole history", || {
+            let records = node.coffer(&["audit", "--object", name]).stdout;
+            ["CreateService", "renamed to prod/shop/pw", "Rotate"]
+                .iter()
+                .all(|it| records.contains(it))
+        });
+    }
+}
+
+#[test]
+fn move_and_copy_first_show_who_gains_access() {
+    let Some([node]) = serving_nodes() else { return };
+    let daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names prod/*");
+    as_root(&node, "access invite -q ann --role reader --names prod/a/*");
+    as_root(&node, "access invite -q bob --role reader --names prod/b/*");
+    let create = "secret create --json -l env=prod -l com.docker.stack.namespace=s prod/a/db -";
+    node.coffer_reading(&words(create), br#"{"user":"app"}"#).succeeded();
+
+    let plan = as_root(&node, "secret mv --dry-run prod/a/db prod/b/db");
+    assert_eq!(plan, "Gains see, read: bob\nLoses see, read: ann");
+    let unconfirmed = dev.coffer("secret cp prod/a/db prod/b/db");
+    assert!(unconfirmed.stdout.starts_with("Gains see, read: 1 identity"), "{unconfirmed:?}");
+    refused(unconfirmed, "pass --yes");
+    refused(dev.coffer("secret cp --dry-run prod/a/db test/db"), "may not write");
+    dev.coffer("secret cp --yes prod/a/db prod/b/db").succeeded();
+    refused(dev.coffer("secret mv --yes prod/a/db prod/b/db"), "already exists");
+
+    assert_eq!(as_root(&node, "secret ls prod/b/ --format {{.Labels}}"), "env=prod");
+    node.service(
+        "web",
+        &["source=prod/b/db,field=user"],
+        "echo $(cat /run/secrets/user); sleep 99",
+    );
+    node.logs_with("web", "app");
+    wait_until("the copy is listed with the reads", || {
+        let reads = node.coffer(&words("audit reads prod/a/db --format {{.Reader}},{{.Access}}"));
+        reads.stdout.contains("dev,copied")
+    });
+    daemon.stop();
+}
+
+#[test]
+fn unit_on_a_worker_keeps_its_credential_name() {
+    let Some([manager, worker]) = credentials::node().and_then(|_| cluster::nodes()) else {
+        return;
+    };
+    let _daemons = [manager.start_cluster(), worker.start()];
+    cluster::add_worker(&worker, &manager);
+    manager.secret("db", b"one");
+    as_root(&manager, "volume create shop --secret db");
+    let read = || read_credential(request_credential(&worker, "shop.service", "db"));
+    wait_until("the unit reads the secret", || read().as_deref() == Some("one"));
+    as_root(&manager, "secret mv db prod/pw");
+    assert_eq!(read().as_deref(), Some("one"));
+    manager.coffer_reading(&words("secret rotate prod/pw -"), b"two").succeeded();
+    wait_until("the unit reads the new version", || read().as_deref() == Some("two"));
+}

@@ -54,7 +54,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
     one.end();
     one.restart(&["--memory-budget", "50000"]);
     wait_for_warning("secrets, configs and services fill the memory budget", &[&one]);
-    node.coffer(&["secret", "rm", "large"]).assert_ok();
+    node.coffer(&["secret", "rm", "--purge", "large"]).assert_ok();
     wait_until_cleared("secrets, configs and services fill the memory budget", &[&one]);
 
     // A directory in place of the temporary file keeps the new key from being stored.

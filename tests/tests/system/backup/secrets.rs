@@ -1,0 +1,47 @@
+//! Tests for restoring single secrets, and for deleted secrets in backups.
+
+use coffer_tests::Node;
+
+use super::{IDENTITY, file, save, text};
+use crate::access::people::{as_root, refused, words};
+
+#[test]
+fn single_secrets_are_restored_as_new_versions() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("db", b"saved");
+    node.secret("other", b"saved");
+    node.coffer_reading(&words("secret create --json prod/key -"), br#"{"a":"b"}"#).succeeded();
+    let (backup, key) = (text(&save(&node, "all.age")), file(&node, "key", IDENTITY.as_bytes()));
+    for name in ["db", "other"] {
+        node.coffer_reading(&["secret", "rotate", name, "-"], b"newer").succeeded();
+    }
+    as_root(&node, "secret rm --purge prod/key");
+    as_root(&node, "swarm rotate-keys");
+
+    let restore = |only| node.coffer(&words(&format!("backup restore -i {key} {only} {backup}")));
+    refused(restore("--only db --only typo"), "no secret named 'typo'");
+    let restored = restore("--only db --only prod/key").word();
+    assert_eq!(restored, "db: restored as version 3\nprod/key: restored as version 1");
+    for (what, expected) in
+        [("db", "saved"), ("db@previous", "newer"), ("other", "newer"), ("--field a prod/key", "b")]
+    {
+        assert_eq!(as_root(&node, &format!("secret read {what}")), expected, "{what}");
+    }
+    daemon.stop();
+}
+
+#[test]
+fn restored_cluster_can_undelete_secrets() {
+    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let daemon = old.start_cluster();
+    old.secret("db", b"saved");
+    as_root(&old, "secret rm db");
+    let (backup, key) = (text(&save(&old, "all.age")), file(&old, "key", IDENTITY.as_bytes()));
+    daemon.stop();
+    let daemon = new.start();
+    as_root(&new, &format!("backup restore -i {key} {backup}"));
+    as_root(&new, "secret undelete db");
+    assert_eq!(as_root(&new, "secret read db"), "saved");
+    daemon.stop();
+}
