@@ -122,7 +122,7 @@ pub fn npm(name: &str, packages: &[&str]) -> Option<PathBuf> {
 pub fn crates(name: &str) -> Option<PathBuf> {
     let target = folder().parent()?.join("clients");
     let mut cargo = plain_cargo();
-    cargo.args(["build", "--quiet", "--locked", "--manifest-path"]);
+    cargo.args(["build", "--quiet", "--locked", "--features", name, "--manifest-path"]);
     cargo.arg(source_tree().join("tests/clients/Cargo.toml")).env("CARGO_TARGET_DIR", &target);
     let built = cargo.output().ok()?;
     // A network failure skips the test, but a compile error is our bug.

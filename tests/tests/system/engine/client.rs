@@ -381,7 +381,7 @@ fn node() -> Option<(Engine, Node)> {
 
 #[test]
 fn bollard_completes_a_full_lifecycle() {
-    let Some(client) = packages::crates("clients") else {
+    let Some(client) = packages::crates("bollard") else {
         return skipped("needs bollard from crates.io, which cannot be downloaded");
     };
     let Some((engine, node)) = node() else { return };
