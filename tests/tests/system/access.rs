@@ -2,7 +2,7 @@
 //! Docker's client.
 
 mod calls;
-mod issuer;
+pub(crate) mod issuer;
 mod lifecycle;
 mod login;
 mod noisy_neighbor;

@@ -8,7 +8,7 @@ mod authority;
 mod by_hand;
 mod files;
 mod servers;
-mod shell;
+pub(crate) mod shell;
 mod specs;
 mod teams;
 mod verifiers;

@@ -3,5 +3,6 @@
 mod clients;
 mod one_store;
 mod protocol;
+mod replay;
 mod tokens;
 mod transport;
