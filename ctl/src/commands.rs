@@ -111,7 +111,7 @@ async fn login_command(choice: &HostSelection, command: LoginCommand) -> Result<
     match command {
         LoginCommand::Login(args) => login::login(choice, args).await,
         LoginCommand::Logout => login::logout(&choice.host()?).await,
-        LoginCommand::Context(command) => context::run(choice, command),
+        LoginCommand::Context(command) => context::run(choice, command).await,
         LoginCommand::Whoami { format } => {
             access::whoami::who_am_i(&choice.host()?, format.as_deref()).await
         }

@@ -14,7 +14,7 @@ use crate::limits::SESSION_FILE_BYTES_MAX;
 use crate::private_file::{self, WriteError};
 use crate::{clock, human, plaintext, random};
 
-const CA: &str = "ca.pem";
+pub(crate) const CA: &str = "ca.pem";
 const CERTIFICATE: &str = "cert.pem";
 const KEY: &str = "key.pem";
 

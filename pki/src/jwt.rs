@@ -37,6 +37,8 @@ pub struct Jwt<'a> {
 pub struct ExpectedClaims<'a> {
     pub issuer: &'a str,
     pub audience: &'a str,
+    /// Further audiences that an admin has accepted for this issuer.
+    pub other_audiences: &'a [String],
     /// For a user login, the session key that the nonce must match.
     pub nonce: Option<&'a KeyDigest>,
 }
@@ -63,9 +65,13 @@ pub enum JwtError {
     Signature,
     #[error("the JWT is from another issuer")]
     Issuer,
-    #[error("the JWT is for another audience: request one with the audience {0}")]
+    #[error(
+        "the JWT is for another audience: request one with the audience {0}, or ask an admin to accept its audience with 'coffer access issuer add --audience'"
+    )]
     Audience(String),
-    #[error("the JWT has several audiences: request one whose only audience is {0}")]
+    #[error(
+        "the JWT has several audiences: request one whose only audience is {0}, or ask an admin to accept all of them with 'coffer access issuer add --audience'"
+    )]
     Party(String),
     #[error("the JWT has no 'exp' claim, or has a timestamp that is not a whole number")]
     Times,
@@ -140,7 +146,7 @@ impl<'a> Jwt<'a> {
             return Err(JwtError::Issuer);
         }
         let claims = Claims(&self.claims);
-        claims.require_audience(expected.audience)?;
+        claims.require_audience(expected.audience, expected.other_audiences)?;
         claims.require_time(now_secs)?;
         if expected.nonce.is_some_and(|key| !claims.has_value("nonce", &nonce(key))) {
             return Err(JwtError::Nonce);
@@ -182,13 +188,17 @@ impl<'a> Claims<'a> {
         self.0.get(name).is_some_and(|said| said == text)
     }
 
-    fn require_audience(&self, audience: &str) -> Result<(), JwtError> {
-        if !self.texts("aud").any(|one| one == audience) {
+    fn require_audience(&self, audience: &str, others: &[String]) -> Result<(), JwtError> {
+        let is_accepted = |one: &&str| *one == audience || others.iter().any(|other| other == one);
+        let accepted = || self.texts("aud").filter(is_accepted);
+        if accepted().next().is_none() {
             return Err(JwtError::Audience(audience.to_owned()));
         }
-        // A token with several audiences must name us as its authorized party (`azp`). Otherwise,
-        // any of the other audiences could replay it here.
-        if self.list("aud").len() > 1 && !self.has_value("azp", audience) {
+        // A token with a foreign audience must name us as its authorized party (`azp`). Otherwise,
+        // that audience could replay it here.
+        if self.list("aud").len() > accepted().count()
+            && !accepted().any(|one| self.has_value("azp", one))
+        {
             return Err(JwtError::Party(audience.to_owned()));
         }
         Ok(())

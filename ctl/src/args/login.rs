@@ -103,9 +103,9 @@ pub(crate) enum ContextCommand {
         #[arg(value_name = "CONTEXT", required = true)]
         names: Vec<String>,
     },
-    /// Print variables that point the Docker CLI at this context
+    /// Print variables that point Docker's and Vault's clients at this context
     #[command(
-        after_help = "Docker then uses your login. The variables remain valid when you log in again.\n\nExample:\n  eval \"$(coffer context env)\"\n  docker secret ls"
+        after_help = "The clients then use your login. VAULT_TOKEN is a secret and expires with that login, so run this command again after you log in.\n\nExample:\n  eval \"$(coffer context env)\"\n  docker secret ls"
     )]
     Env,
 }

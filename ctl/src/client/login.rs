@@ -4,7 +4,9 @@
 
 use coffer_pki::token::RootDigest;
 use coffer_proto::v1;
+use coffer_proto::v1::sessions_client::SessionsClient;
 use tonic::{Code, Status};
+use zeroize::Zeroizing;
 
 use super::{CallError, Client, non_empty, remote, unreachable_managers};
 use crate::context::Context;
@@ -71,6 +73,20 @@ impl LoginClient<'_> {
             addr,
             root,
         })
+    }
+}
+
+impl Client {
+    /// Creates a bearer token that lasts as long as the caller's login.
+    pub(crate) async fn create_session_token(&self) -> Result<Zeroizing<String>, CallError> {
+        let request = v1::CreateSessionRequest {
+            ttl_secs: u64::MAX,
+            is_renewable: true,
+            ..v1::CreateSessionRequest::default()
+        };
+        let session =
+            self.request(SessionsClient::new(self.channel.clone()).create(request)).await?;
+        non_empty(session.token, "the token").map(Zeroizing::new)
     }
 }
 

@@ -1,7 +1,7 @@
-//! `coffer context`: manages the user's saved clusters without contacting a daemon.
+//! `coffer context`: manages the user's saved clusters. Only `env` contacts a daemon.
 
 use crate::args::{ContextCommand, ListArgs};
-use crate::client::Labels;
+use crate::client::{Client, Labels};
 use crate::context::{self, Context, ContextError, ContextName, LOCAL};
 use crate::exit::{self, Failure};
 use crate::host::{self, HostSelection};
@@ -18,12 +18,12 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Runs a `coffer context` subcommand.
-pub(crate) fn run(choice: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
+pub(crate) async fn run(choice: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
     match command {
         ContextCommand::Ls(args) => list(choice, &args),
         ContextCommand::Use { name } => choose(&name),
         ContextCommand::Rm { names } => remove(&names),
-        ContextCommand::Env => env(choice),
+        ContextCommand::Env => env(choice).await,
     }
 }
 
@@ -81,19 +81,36 @@ fn remove(names: &[String]) -> Result<(), Failure> {
     exit::all(errors)
 }
 
-fn env(choice: &HostSelection) -> Result<(), Failure> {
+async fn env(choice: &HostSelection) -> Result<(), Failure> {
     let host = choice.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
         return Ok(out::line(format_args!(
-            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH"
+            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\nexport VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
         ))?);
     };
-    let addr = quoted(&format!("tcp://{}", context.addrs.first().map_or("", String::as_str)));
-    let folder = quoted(&session::folder(&context.name)?.to_string_lossy());
-    Ok(out::line(format_args!(
-        "export DOCKER_HOST={addr}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}"
-    ))?)
+    let addr = context.addrs.first().map_or("", String::as_str);
+    let [docker, vault] = ["tcp", "https"].map(|scheme| quoted(&format!("{scheme}://{addr}")));
+    let folder = session::folder(&context.name)?;
+    let [ca, folder] =
+        [folder.join(session::CA), folder].map(|path| quoted(&path.to_string_lossy()));
+    out::line(format_args!(
+        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}"
+    ))?;
+    let token = async { Client::connect(&host).await?.create_session_token().await };
+    match token.await {
+        Ok(token) => out::line(format_args!(
+            "export VAULT_ADDR={vault}\nexport VAULT_CACERT={ca}\nexport VAULT_TOKEN={}",
+            quoted(&token)
+        ))?,
+        // Docker's variables start working at the next login. Vault's must not keep pointing at the
+        // previous context.
+        Err(error) => {
+            out::error_line(format_args!("Cannot create a token for Vault's clients: {error}"));
+            out::line("unset VAULT_ADDR VAULT_CACERT VAULT_TOKEN")?;
+        }
+    }
+    Ok(())
 }
 
 /// Quotes `text` as a single shell word.

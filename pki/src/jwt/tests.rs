@@ -12,8 +12,12 @@ use crate::pem::encode_url;
 assert_not_impl_any!(Jwt<'_>: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 
 const NOW: u64 = 1_800_000_000;
-const EXPECTED: ExpectedClaims<'_> =
-    ExpectedClaims { issuer: "https://ci", audience: "coffer:c", nonce: None };
+const EXPECTED: ExpectedClaims<'_> = ExpectedClaims {
+    issuer: "https://ci",
+    audience: "coffer:c",
+    other_audiences: &[],
+    nonce: None,
+};
 
 /// A token signed with `openssl dgst -sha256 -sign`, using the key whose modulus follows.
 const BY_OPENSSL: &str = "\
@@ -237,4 +241,24 @@ fn unusable_keys_are_ignored_and_private_keys_rejected() {
 fn untrusted_text_is_escaped_and_truncated() {
     assert_eq!(quoted("a\"\n\u{202e}"), r#""a\"\n\u{202e}""#);
     assert_eq!(quoted(&"\n".repeat(999)).len(), 254 + 2);
+}
+
+#[test]
+fn other_audiences_must_all_be_accepted() {
+    let (signer, others) = (Signer::new(), ["vault", "b"].map(str::to_owned));
+    let expected = ExpectedClaims { other_audiences: &others, ..EXPECTED };
+    for (claims, is_accepted) in [
+        (json!({"aud": "coffer:c"}), true),
+        (json!({"aud": "vault"}), true),
+        (json!({"aud": ["vault", "b"]}), true),
+        (json!({"aud": ["vault", "x"], "azp": "vault"}), true),
+        (json!({"aud": ["vault", "x"], "azp": "x"}), false),
+        (json!({"aud": ["vault", "x"]}), false),
+        (json!({"aud": "x", "azp": "vault"}), false),
+        (json!({"aud": []}), false),
+    ] {
+        let token = signer.sign(json!({}), claims.clone());
+        let jwt = Jwt::parse(&token).unwrap();
+        assert_eq!(jwt.verify(&signer.keys(), expected, NOW).is_ok(), is_accepted, "{claims}");
+    }
 }

@@ -304,7 +304,12 @@ pub fn jwt(data: &[u8]) {
     let (made, text) =
         (lines.map(encode_url).collect::<Vec<_>>().join("."), String::from_utf8_lossy(data));
     for jwt in [Jwt::parse(&made), Jwt::parse(&text)].into_iter().flatten() {
-        let expected = ExpectedClaims { issuer: jwt.claimed_issuer(), audience: "a", nonce: None };
+        let expected = ExpectedClaims {
+            issuer: jwt.claimed_issuer(),
+            audience: "a",
+            other_audiences: &[],
+            nonce: None,
+        };
         assert!(jwt.verify(&own, expected, 0).is_err());
     }
     if let Ok(keys) = KeySet::parse(data) {

@@ -141,6 +141,10 @@ impl Record {
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::AccessLogout))
                 || call.map(Call::who) == Some(CallRule::Login)
+                || matches!(
+                    call,
+                    Some(Call::SessionsCreate | Call::SessionsRenew | Call::SessionsRevoke)
+                )
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,

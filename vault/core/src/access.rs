@@ -25,7 +25,7 @@ mod token;
 mod trust;
 mod visible;
 
-pub use bearer::bearer_key;
+pub use bearer::{Lease, LeaseTerms, SessionChange, bearer_key};
 pub use calls::{CALLS, Call, CallRule, Caller, may};
 pub use explain::RightHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, dialable};

@@ -19,6 +19,7 @@ mod requests;
 mod roots;
 mod secrets;
 mod services;
+mod sessions;
 mod specs;
 pub(crate) mod status;
 mod subjects;

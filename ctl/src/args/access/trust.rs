@@ -105,7 +105,7 @@ pub(crate) enum AccessTokenCommand {
         after_help = "If the program has a JWT, prefer 'coffer access trust', which leaves no stored credential to steal.\n--for and --until set when the token expires. The default is 90 days and the maximum is one year.\nAn identity can have two tokens, so you can rotate them without downtime.\n\nExamples:\n  coffer access token create backup --role reader --names 'db-*' --from 10.0.0.0/8\n  coffer access token create backup --for 30d -q >token"
     )]
     Create(CreateAccessTokenArgs),
-    /// List tokens and when they were last used
+    /// List tokens and when they were last used to log in
     #[command(visible_alias = "list", after_help = "Example:\n  coffer access token ls")]
     Ls(ListArgs),
     /// Remove tokens and revoke their sessions immediately
@@ -175,6 +175,10 @@ pub(crate) struct AddIssuerArgs {
     /// Allow fetching keys from a private address, such as 10.0.0.5
     #[arg(long)]
     pub(crate) private: bool,
+    /// Also accept JWTs for this audience, such as 'vault'. Any other service that receives such a
+    /// JWT can then log in with it (repeatable)
+    #[arg(long, conflicts_with = "client_id")]
+    pub(crate) audience: Vec<String>,
     /// Client ID that you registered with the provider (oidc only)
     #[arg(long, value_name = "ID", required_if_eq("kind", "oidc"))]
     pub(crate) client_id: Option<String>,

@@ -25,6 +25,7 @@ const COLUMNS: &[Column] = &[
     hidden("ClientID", "CLIENT ID"),
     hidden("Scopes", "SCOPES"),
     hidden("GroupsClaim", "GROUPS CLAIM"),
+    hidden("Audiences", "AUDIENCES"),
 ];
 
 /// Runs a `coffer access issuer` subcommand.
@@ -44,7 +45,18 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
 }
 
 async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
-    let AddIssuerArgs { kind, url, keys, ca, private, client_id, scope, groups_claim, name } = args;
+    let AddIssuerArgs {
+        kind,
+        url,
+        keys,
+        ca,
+        private,
+        audience,
+        client_id,
+        scope,
+        groups_claim,
+        name,
+    } = args;
     // Parse the key and CA files here, even though the manager also does, so that a file that
     // contains a private key is never sent.
     let keys =
@@ -60,6 +72,7 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
             .to_owned(),
         ca: ca.as_deref().map(read_ca).transpose()?,
         is_private: private,
+        audiences: audience,
         client_id: client_id.unwrap_or_default(),
         scopes: scope.join(" "),
         groups_claim,
@@ -100,10 +113,11 @@ fn row(listed: ListedIssuer) -> Row {
         (0, error) => format!("none: {error}"),
         (count, error) => format!("{count} kept: {error}"),
     };
-    let Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim } =
+    let Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences } =
         listed.issuer.unwrap_or_default();
     let ca = if ca.is_some() { "own" } else { "system" }.to_owned();
+    let (private, audiences) = (is_private.to_string(), audiences.join(", "));
     let cells =
-        vec![name, kind, url, keys, is_private.to_string(), ca, client_id, scopes, groups_claim];
+        vec![name, kind, url, keys, private, ca, client_id, scopes, groups_claim, audiences];
     Row { cells, labels: Labels::new(), mark: "" }
 }

@@ -25,7 +25,7 @@ const TOKEN_COLUMNS: &[Column] = &[
     shown("ID", "ID"),
     shown("Identity", "IDENTITY"),
     shown("Expires", "EXPIRES"),
-    shown("LastUsed", "LAST USED"),
+    shown("LastUsed", "LAST LOGIN"),
     shown("From", "FROM"),
 ];
 

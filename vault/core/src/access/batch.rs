@@ -119,9 +119,10 @@ impl PolicyChange {
             }
             Self::Login { code, .. } => code.is_some(),
             Self::JwtLogin(entry) => entry.code.is_some(),
-            Self::Request(RequestChange::Open(..)) | Self::Logout(_) | Self::TokenLogin { .. } => {
-                false
-            }
+            Self::Request(RequestChange::Open(..))
+            | Self::Logout(_)
+            | Self::Session(_)
+            | Self::TokenLogin { .. } => false,
         }
     }
 

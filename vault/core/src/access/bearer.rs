@@ -1,13 +1,53 @@
 //! Bearer tokens, which clients of Vault's API send with every request.
+//!
+//! A bearer token is either an access token or the key of a program session. A child session is
+//! valid only while all of its ancestors are. That is checked on each use, so revoking a parent
+//! takes the same time however many children it has.
 
+use std::fmt;
 use std::sync::Arc;
 
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::public::KeyDigest;
 
-use super::identity::{Identity, Session, SessionOrigin};
+use super::identity::{FOREVER, Identity, Session, SessionOrigin, session_id};
 use super::policy::{Credential, Policy};
+use super::refusal::{AccessRefusal, RefusalKind};
+use super::rights::Rights;
 use super::token::TokenDigest;
+use crate::limits::{PROGRAM_SESSION_NS, PROGRAM_SESSIONS_MAX, SESSION_NS};
+use crate::time::Timestamp;
+
+/// The maximum number of ancestors of a session. Every request looks up each of them.
+const ANCESTORS_MAX: usize = 4;
+/// The policy that Vault's clients expect every token to have. It grants nothing.
+const DEFAULT_POLICY: &str = "default";
+
+/// The terms under which a program session was issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The session or access token that created this session. A login has no parent.
+    pub parent: Option<KeyDigest>,
+    pub issued_at: Timestamp,
+    pub terms: LeaseTerms,
+}
+
+/// The lifetime of a session. A duration of zero selects the default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// The initial lifetime, which is also the default for each renewal.
+    pub ttl_ns: u64,
+    /// The limit on the total lifetime, including renewals. By default there is none.
+    pub max_ttl_ns: u64,
+    pub is_renewable: bool,
+}
+
+/// A change that the holder of a session or access token makes on its own authority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionChange {
+    CreateChild { key: KeyDigest, parent: KeyDigest, terms: LeaseTerms },
+    Renew { key: KeyDigest, ttl_ns: u64 },
+}
 
 /// Returns the key that a bearer token authenticates as, or `None` if the token is malformed. It
 /// cannot be the digest of a TLS key, because no DER-encoded key starts with the token prefix.
@@ -15,16 +55,167 @@ pub fn bearer_key(token: &str) -> Option<KeyDigest> {
     AccessToken::parse(token).ok().map(|token| KeyDigest::from_bytes(token.digest()))
 }
 
+impl Lease {
+    /// Returns the lease of a program's login.
+    pub(super) fn of_login(max_ttl_ns: u64, now: Timestamp) -> Self {
+        let terms = LeaseTerms { ttl_ns: PROGRAM_SESSION_NS, max_ttl_ns, is_renewable: true };
+        Self { parent: None, issued_at: now, terms }
+    }
+
+    /// Returns the expiry for a requested lifetime. It is at most a working day away, so that
+    /// abandoned sessions do not accumulate.
+    fn expiry(&self, ttl_ns: u64, now: Timestamp) -> Timestamp {
+        let ttl_ns = [ttl_ns, self.terms.ttl_ns].into_iter().find(|ns| *ns != 0);
+        let limit = match self.terms.max_ttl_ns {
+            0 => FOREVER,
+            ns => self.issued_at.plus(ns),
+        };
+        now.plus(ttl_ns.unwrap_or(PROGRAM_SESSION_NS).min(SESSION_NS)).min(limit)
+    }
+}
+
+impl Session {
+    /// Returns the session's public ID. For an access token, this is the token's ID.
+    pub fn id(&self) -> String {
+        TokenDigest(*self.key.bytes()).to_string()
+    }
+
+    /// Returns the remaining lifetime. It is never zero, which Vault's clients read as unlimited.
+    pub fn secs_left(&self, now: Timestamp) -> u64 {
+        self.until.nanos().saturating_sub(now.nanos()).div_ceil(1_000_000_000).max(1)
+    }
+
+    /// Returns whether this is an access token that is being used without a login.
+    pub fn is_access_token(&self) -> bool {
+        self.by == SessionOrigin::Token(TokenDigest(*self.key.bytes()))
+    }
+}
+
+impl Rights {
+    /// Returns the names that represent these rights in Vault's lists of policies.
+    pub fn policies(&self) -> Vec<String> {
+        let own = self.subjects().next().or_else(|| self.is_root().then_some("root"));
+        [DEFAULT_POLICY].into_iter().chain(own).map(str::to_owned).collect()
+    }
+
+    /// Rejects a list of policies for a child session unless it asks for exactly these rights.
+    /// Ignoring the list would give the child more rights than its creator intended.
+    pub fn require_same_policies(&self, wanted: &[String]) -> Result<(), AccessRefusal> {
+        let own = self.policies();
+        let has_identity = own.last().is_some_and(|name| wanted.contains(name));
+        if wanted.is_empty() || has_identity && wanted.iter().all(|name| own.contains(name)) {
+            return Ok(());
+        }
+        Err(RefusalKind::Invalid.because(
+            "a child token has exactly its parent's rights, so 'policies' cannot change them. For a token with other rights, run: coffer access token create NAME --role ROLE --names NAMES",
+        ))
+    }
+}
+
 impl Policy {
     /// Returns the identity and session that a key authenticates as, even if the session has
-    /// expired. An access token acts as its own session.
+    /// expired. The session has the earliest expiry of everything that it depends on.
     pub(super) fn authenticate(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, Session)> {
+        let (identity, mut session) = self.session_or_token(key)?;
+        let mut next = session.lease.and_then(|lease| lease.parent);
+        for _ in 0..ANCESTORS_MAX {
+            let Some(key) = next else { break };
+            let (owner, parent) = self.session_or_token(&key)?;
+            // After a logout, the parent's TLS key can be registered again by another login.
+            if owner.id != identity.id || parent.by != session.by {
+                return None;
+            }
+            next = parent.lease.and_then(|lease| lease.parent);
+            (session.until, session.groups) = (session.until.min(parent.until), parent.groups);
+        }
+        if let SessionOrigin::Token(digest) = session.by {
+            session.until = session.until.min(identity.token(digest)?.until);
+        }
+        session.until = session.until.min(identity.until);
+        next.is_none().then_some((identity, session))
+    }
+
+    /// Looks up a key, ignoring its ancestors. An access token acts as its own session.
+    fn session_or_token(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, Session)> {
         if let Some((identity, session)) = self.session(key) {
             return Some((identity, session.clone()));
         }
         let digest = TokenDigest(*key.bytes());
         let identity = self.owner(&Credential::Token(digest))?;
-        let until = identity.token(digest)?.until;
-        Some((identity, Session::new(*key, SessionOrigin::Token(digest), until)))
+        Some((identity, Session::new(*key, SessionOrigin::Token(digest), FOREVER)))
+    }
+
+    pub(super) fn change_session(
+        &mut self,
+        change: SessionChange,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        match change {
+            SessionChange::CreateChild { key, parent, terms } => {
+                self.create_child(key, parent, terms, now)
+            }
+            SessionChange::Renew { key, ttl_ns } => self.renew(key, ttl_ns, now),
+        }
+    }
+
+    fn create_child(
+        &mut self,
+        key: KeyDigest,
+        parent: KeyDigest,
+        terms: LeaseTerms,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        self.require_new_key(&key)?;
+        let (identity, Session { by, .. }) = self.valid_session(&parent, now)?;
+        let mut lease = Lease { parent: Some(parent), issued_at: now, terms };
+        let until = lease.expiry(0, now);
+        lease.terms.ttl_ns = until.nanos().saturating_sub(now.nanos());
+        self.programs.make_room(PROGRAM_SESSIONS_MAX, now);
+        let child = Session { lease: Some(lease), ..Session::new(key, by, until) };
+        self.programs.insert(identity.name.clone(), child);
+        match (self.authenticate(&parent), self.authenticate(&key)) {
+            (_, Some(_)) => Ok(()),
+            (Some(_), None) => Err(RefusalKind::Invalid.because(format!(
+                "child tokens can be nested at most {ANCESTORS_MAX} deep: create this one from an earlier token"
+            ))),
+            // Making room would evict an ancestor.
+            (None, None) => Err(RefusalKind::Full
+                .because(format!("{} has too many sessions: revoke some first", identity.name))),
+        }
+    }
+
+    fn renew(&mut self, key: KeyDigest, ttl_ns: u64, now: Timestamp) -> Result<(), AccessRefusal> {
+        let (identity, Session { by, lease, .. }) = self.valid_session(&key, now)?;
+        let renewable = lease.filter(|lease| lease.terms.is_renewable);
+        let until = renewable
+            .ok_or_else(|| RefusalKind::Invalid.because("lease is not renewable"))?
+            .expiry(ttl_ns, now);
+        let renewed = Session { lease, ..Session::new(key, by, until) };
+        self.programs.insert(identity.name.clone(), renewed);
+        Ok(())
+    }
+
+    fn valid_session(
+        &self,
+        key: &KeyDigest,
+        now: Timestamp,
+    ) -> Result<(Arc<Identity>, Session), AccessRefusal> {
+        match self.authenticate(key) {
+            Some((identity, session)) if identity.is_active(now) && now < session.until => {
+                Ok((Arc::clone(identity), session))
+            }
+            _ => Err(RefusalKind::Unauthenticated
+                .because("this token has expired or was revoked: log in again")),
+        }
+    }
+}
+
+/// Formats the change for the audit log, whose record already names the caller's session.
+impl fmt::Display for SessionChange {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::CreateChild { key, .. } => write!(out, "create session {:08x}", session_id(key)),
+            Self::Renew { .. } => out.write_str("renew session"),
+        }
     }
 }

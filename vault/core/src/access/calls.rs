@@ -226,6 +226,11 @@ calls! {
     AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", CallRule::Right(Write, Access);
     AccessRemove = 122, "/coffer.v1.Access/Remove", CallRule::Right(Write, Access);
     AccessLoginLine = 123, "/coffer.v1.Access/LoginLine", CallRule::Authenticated;
+    SessionsLogin = 545, "/coffer.v1.Sessions/Login", CallRule::Login;
+    SessionsLookup = 546, "/coffer.v1.Sessions/Lookup", CallRule::Authenticated;
+    SessionsCreate = 547, "/coffer.v1.Sessions/Create", CallRule::Authenticated;
+    SessionsRenew = 548, "/coffer.v1.Sessions/Renew", CallRule::Authenticated;
+    SessionsRevoke = 549, "/coffer.v1.Sessions/Revoke", CallRule::Authenticated;
     AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", CallRule::Right(Write, Access);
     AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", CallRule::Right(Write, Cluster);
     AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", CallRule::Right(See, Access);

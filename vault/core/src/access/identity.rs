@@ -6,6 +6,7 @@ use std::fmt;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 
+use super::bearer::Lease;
 use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, Names, SubjectName};
 use super::role::Role;
@@ -133,6 +134,8 @@ pub struct Session {
     pub until: Timestamp,
     /// The groups that the OIDC provider reported at login.
     pub groups: Vec<SubjectName>,
+    /// The lease, which every session has except a person's login.
+    pub lease: Option<Lease>,
 }
 
 /// The credential that was used to create a session. Removing the credential revokes the session.
@@ -146,7 +149,7 @@ pub enum SessionOrigin {
 impl Session {
     /// Creates a session without any groups from an OIDC provider.
     pub fn new(key: KeyDigest, by: SessionOrigin, until: Timestamp) -> Self {
-        Self { key, by, until, groups: Vec::new() }
+        Self { key, by, until, groups: Vec::new(), lease: None }
     }
 }
 
@@ -167,14 +170,19 @@ impl SessionOrigin {
 /// Formats a short description that is enough to tell an identity's sessions apart.
 impl fmt::Display for Session {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, ..] = *self.key.bytes();
-        write!(out, "session {:08x} by ", u32::from_be_bytes([a, b, c, d]))?;
+        write!(out, "session {:08x} by ", session_id(&self.key))?;
         match &self.by {
             SessionOrigin::SshKey(key) => write!(out, "SSH key {key}"),
             SessionOrigin::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
             SessionOrigin::Token(digest) => write!(out, "token {digest}"),
         }
     }
+}
+
+/// Returns the start of a session's key, which identifies the session in the audit log.
+pub(super) fn session_id(key: &KeyDigest) -> u32 {
+    let [a, b, c, d, ..] = *key.bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 /// A single-use invitation that lets a person link an SSH key or an OIDC account to an identity.

@@ -17,6 +17,9 @@ const PRESETS: [(IssuerKind, &str); 2] = [
     (IssuerKind::GitLab, "https://gitlab.com"),
 ];
 
+/// The maximum number of extra audiences per issuer. Each login scans all of them.
+const AUDIENCES_MAX: usize = 64;
+
 /// A trusted signer of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
@@ -33,6 +36,8 @@ pub struct Issuer {
     pub is_private: bool,
     /// The OIDC client settings. Invariant: set if and only if `kind` is `Oidc`.
     pub client: Option<OidcClient>,
+    /// The audiences that are accepted in addition to the cluster's own.
+    pub audiences: Vec<String>,
 }
 
 /// The OIDC client settings that `coffer login` uses. The client is public, so it has no client
@@ -90,7 +95,16 @@ impl IssuerKind {
 impl Issuer {
     /// Creates an issuer whose keys are fetched from a public address.
     pub fn new(name: IssuerName, kind: IssuerKind, url: HttpsUrl) -> Self {
-        Self { name, kind, url, keys: None, ca: None, is_private: false, client: None }
+        Self {
+            name,
+            kind,
+            url,
+            keys: None,
+            ca: None,
+            is_private: false,
+            client: None,
+            audiences: Vec::new(),
+        }
     }
 
     /// Returns the built-in issuer named `github` or `gitlab`. A built-in issuer is added to the
@@ -106,10 +120,18 @@ impl Issuer {
             text.len() <= ISSUER_FIELD_BYTES_MAX
                 && text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())
         };
+        if self.audiences.len() > AUDIENCES_MAX
+            || self.audiences.iter().any(|one| one.is_empty() || !is_plain(one))
+        {
+            return Err(RefusalKind::Invalid.because(format!(
+                "an issuer can have at most {AUDIENCES_MAX} audiences, each with 1 to {ISSUER_FIELD_BYTES_MAX} ASCII characters"
+            )));
+        }
         let wrong = match &self.client {
             _ if self.url.as_str().contains('?') => "an issuer URL must not have a query string",
             None if self.kind != IssuerKind::Oidc => return Ok(()),
             Some(_) if self.kind != IssuerKind::Oidc => "--client-id applies only to oidc issuers",
+            Some(_) if !self.audiences.is_empty() => "--audience does not apply to oidc issuers",
             Some(OidcClient { id, scopes, groups_claim }) if !id.is_empty() => {
                 if [id, scopes, groups_claim].into_iter().all(|text| is_plain(text)) {
                     return Ok(());
@@ -131,13 +153,14 @@ impl fmt::Display for IssuerKind {
 /// Formats the issuer for the audit log.
 impl fmt::Display for Issuer {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, kind, url, keys, ca, is_private, client } = self;
+        let Self { name, kind, url, keys, ca, is_private, client, audiences } = self;
         let parts = [
             Some(format!("issuer {name} {kind} {url}")),
             client.as_ref().map(|client| format!("client {}", client.id)),
             keys.as_ref().map(|keys| format!("{} keys given", keys.count())),
             ca.as_ref().map(|_| "own CA".to_owned()),
             is_private.then(|| "private".to_owned()),
+            (!audiences.is_empty()).then(|| format!("audiences {}", audiences.join(" "))),
         ];
         out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }

@@ -47,8 +47,8 @@ pub struct Policy {
     session_count: usize,
     /// The trusted JWT issuers. Invariant: includes the issuer of every JWT login.
     pub(super) issuers: OrdMap<IssuerName, Arc<Issuer>>,
-    /// The sessions of programs. Invariant: each session was created with a login or token that its
-    /// identity still has.
+    /// The sessions of programs, and all child sessions. Invariant: each session was created with a
+    /// login or token that its identity still has.
     pub(super) programs: ProgramSessions,
 }
 
@@ -110,7 +110,8 @@ impl Policy {
     /// Returns the number of unexpired sessions that an identity has.
     pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
         let own = identity.sessions.iter().filter(|session| now < session.until).count();
-        own.saturating_add(self.programs.count_of(&identity.name, now))
+        let others = self.programs.keys_of(&identity.name).filter_map(|key| self.authenticate(key));
+        own.saturating_add(others.filter(|(_, session)| now < session.until).count())
     }
 
     /// Returns all program sessions, each with its identity.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 
+use super::bearer::SessionChange;
 use super::identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
 };
@@ -66,7 +67,10 @@ pub enum PolicyChange {
         session: KeyDigest,
         token: TokenDigest,
         from: IpAddr,
+        /// Whether renewals can extend the session until the token expires.
+        is_extensible: bool,
     },
+    Session(SessionChange),
 }
 
 /// A list of changes that are applied atomically.
@@ -181,6 +185,7 @@ impl Policy {
             // Logging in or out requires only the credential itself, not any right.
             PolicyChange::Login { .. }
             | PolicyChange::Logout(_)
+            | PolicyChange::Session(_)
             | PolicyChange::JwtLogin(_)
             | PolicyChange::TokenLogin { .. } => Vec::new(),
         }
@@ -210,12 +215,13 @@ impl Policy {
             PolicyChange::Request(step) => next.change_request(step, now)?,
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
             PolicyChange::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
+            PolicyChange::Session(change) => next.change_session(*change, now)?,
             PolicyChange::Logout(key) => next.log_out(key, now),
             PolicyChange::SetIssuer(issuer) => next.set_issuer(issuer)?,
             PolicyChange::RemoveIssuer { name, force } => next.remove_issuer(name, *force)?,
             PolicyChange::JwtLogin(entry) => next.log_in_with_jwt(entry, now)?,
-            PolicyChange::TokenLogin { session, token, from } => {
-                next.log_in_with_token(*session, *token, *from, now)?;
+            PolicyChange::TokenLogin { session, token, from, is_extensible } => {
+                next.log_in_with_token(*session, *token, *from, *is_extensible, now)?;
             }
         }
         Ok(next)
@@ -540,6 +546,7 @@ impl fmt::Display for PolicyChange {
             Self::Request(step) => step.fmt(out),
             Self::Apply(batch) => batch.fmt(out),
             Self::Login { code: Some(_), .. } => out.write_str("login by invitation"),
+            Self::Session(change) => change.fmt(out),
             Self::Logout(_) => out.write_str("logout"),
             Self::SetIssuer(issuer) => issuer.fmt(out),
             Self::RemoveIssuer { name, .. } => write!(out, "remove issuer {name}"),

@@ -37,9 +37,8 @@ impl ProgramSessions {
         self.by_key.values().map(Arc::as_ref)
     }
 
-    pub(super) fn count_of(&self, name: &SubjectName, now: Timestamp) -> usize {
-        let own = self.by_identity.get(name).into_iter().flatten();
-        own.filter(|(until, _)| now < *until).count()
+    pub(super) fn keys_of(&self, name: &SubjectName) -> impl Iterator<Item = &KeyDigest> {
+        self.by_identity.get(name).into_iter().flatten().map(|(_, key)| key)
     }
 
     /// Evicts sessions so that fewer than `max` remain.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use coffer_pki::jwt::{Claims, quoted};
 use coffer_pki::public::KeyDigest;
 
+use super::bearer::Lease;
 use super::identity::{CodeDigest, Identity, Login, Session, SessionOrigin};
 use super::issuer::{Issuer, OidcClient};
 use super::jwt_login::JwtLogin;
@@ -246,11 +247,10 @@ impl Policy {
         let (key, by) = (*key, SessionOrigin::Jwt(login.clone()));
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
-            return self.open_program_session(
-                &identity,
-                Session::new(key, by, identity.until),
-                now,
-            );
+            // Renewals cannot extend the session, because nothing shows that the job still runs.
+            let lease = Lease::of_login(PROGRAM_SESSION_NS, now);
+            let session = Session::new(key, by, identity.until);
+            return self.open_program_session(&identity, session, lease);
         }
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
@@ -291,6 +291,7 @@ impl Policy {
         key: KeyDigest,
         digest: TokenDigest,
         from: IpAddr,
+        is_extensible: bool,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let (identity, token) = self.token_owner(digest, from, now)?;
@@ -299,7 +300,8 @@ impl Policy {
         let is_noted =
             token.used_at.is_some_and(|at| at.secs() / DAY_SECS == now.secs() / DAY_SECS);
         let identity = Arc::clone(identity);
-        self.open_program_session(&identity, session, now)?;
+        let lease = Lease::of_login(if is_extensible { 0 } else { PROGRAM_SESSION_NS }, now);
+        self.open_program_session(&identity, session, lease)?;
         if !is_noted {
             let mut identity = Arc::unwrap_or_clone(identity);
             let used = identity.tokens.iter_mut().filter(|token| token.digest == digest);
@@ -315,12 +317,13 @@ impl Policy {
         &mut self,
         identity: &Identity,
         session: Session,
-        now: Timestamp,
+        lease: Lease,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&session.key)?;
-        self.programs.make_room(PROGRAM_SESSIONS_MAX, now);
-        let until = now.plus(PROGRAM_SESSION_NS).min(session.until);
-        self.programs.insert(identity.name.clone(), Session { until, ..session });
+        self.programs.make_room(PROGRAM_SESSIONS_MAX, lease.issued_at);
+        let until = lease.issued_at.plus(lease.terms.ttl_ns).min(session.until);
+        self.programs
+            .insert(identity.name.clone(), Session { until, lease: Some(lease), ..session });
         Ok(())
     }
 

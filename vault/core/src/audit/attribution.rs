@@ -29,7 +29,7 @@ impl Attribution {
         let (name, key, by) = if let PolicyChange::Login { session, by, code } = step {
             let name = policy.identity_for_ssh_key(*by, *code, now).map(|one| one.name.clone());
             (name, *session, SessionOrigin::SshKey(*by))
-        } else if let PolicyChange::TokenLogin { session, token, from } = step {
+        } else if let PolicyChange::TokenLogin { session, token, from, .. } = step {
             let name = policy.token_owner(*token, *from, now).map(|(one, _)| one.name.clone());
             (name, *session, SessionOrigin::Token(*token))
         } else if let PolicyChange::JwtLogin(entry) = step {

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use coffer_core::access::{
-    AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, PolicyChange, TokenDigest,
-    audit_note,
+    AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, PolicyChange, RefusalKind,
+    SessionChange, TokenDigest, audit_note, bearer_key,
 };
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_os::clock;
 use coffer_pki::access_token::AccessToken;
@@ -17,6 +18,7 @@ use coffer_pki::public::KeyDigest;
 use coffer_pki::token::RootDigest;
 use coffer_raft::Freshness;
 
+use super::access::limit_key;
 use super::issuer_keys::{self, FetchError};
 use super::rate_limit::RateLimitKind;
 use super::{CallError, Manager, RequestContext};
@@ -86,13 +88,14 @@ impl Manager {
     }
 
     /// Creates a session from a person's ID token if `provider` is set, or otherwise from a
-    /// program's JWT. Returns the index of the log entry.
+    /// program's JWT. `per_jwt` limits reuse of the JWT. Returns the index of the log entry.
     pub async fn log_in_by_jwt(
         &self,
         context: RequestContext,
         text: &str,
         provider: Option<&IssuerName>,
         request: &JwtRequest<'_>,
+        per_jwt: RateLimitKind,
     ) -> Result<u64, JwtLoginError> {
         let (jwt, view) = (Jwt::parse(text)?, self.read().await?);
         let policy = view.state.policy();
@@ -113,7 +116,7 @@ impl Manager {
                 break;
             }
         }
-        Ok(self.complete_jwt_login(context, policy, found?, jwt.digest()).await?)
+        Ok(self.complete_jwt_login(context, policy, found?, jwt.digest(), per_jwt).await?)
     }
 
     async fn entry_by(
@@ -133,6 +136,7 @@ impl Manager {
         let expected = ExpectedClaims {
             issuer: issuer.url.as_str(),
             audience: issuer.client.as_ref().map_or(&own, |client| &client.id),
+            other_audiences: &issuer.audiences,
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
         let verify = async |force_refresh| {
@@ -154,11 +158,12 @@ impl Manager {
         policy: &Policy,
         entry: JwtEntry,
         jwt_digest: [u8; 32],
+        per_jwt: RateLimitKind,
     ) -> Result<u64, CallError> {
         let identity = policy.identity_for_jwt(&entry, self.now())?;
         // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
         // allowance of the identity's other jobs.
-        self.count(RateLimitKind::Logins, LimitKey::Client(jwt_digest))?;
+        self.count(per_jwt, LimitKey::Client(jwt_digest))?;
         let what = RateLimitKind::logins(!policy.is_for_people(entry.login.issuer()));
         self.count(what, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, PolicyChange::JwtLogin(Box::new(entry))).await
@@ -176,7 +181,49 @@ impl Manager {
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now())?;
         self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
-        self.propose_login(context, policy, PolicyChange::TokenLogin { session, token, from }).await
+        let step = PolicyChange::TokenLogin { session, token, from, is_extensible: false };
+        self.propose_login(context, policy, step).await
+    }
+
+    /// Creates a session from an identity's name and access token, which Vault's AppRole login
+    /// calls the role ID and secret ID. The name is never looked up and every mismatch gets the
+    /// same error, so a caller cannot discover which identities exist.
+    pub async fn log_in_by_role(
+        &self,
+        context: RequestContext,
+        session: KeyDigest,
+        from: IpAddr,
+        role: &str,
+        secret: &str,
+    ) -> Result<u64, CallError> {
+        let invalid = || RefusalKind::Denied.because("invalid role or secret ID");
+        let token = TokenDigest(*bearer_key(secret).ok_or_else(invalid)?.bytes());
+        let view = self.read().await?;
+        let policy = view.state.policy();
+        let (identity, _) = policy.token_owner(token, from, self.now()).map_err(|cause| {
+            context.note(&cause.text);
+            invalid()
+        })?;
+        if !identity.name.as_str().eq_ignore_ascii_case(role) {
+            context.note(&format!("the token {token} belongs to {}", identity.name));
+            return Err(invalid().into());
+        }
+        self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
+        let step = PolicyChange::TokenLogin { session, token, from, is_extensible: true };
+        self.propose_login(context, policy, step).await
+    }
+
+    /// Renews the caller's session or creates a child of it. Returns the index of the log entry.
+    pub async fn change_session(
+        &self,
+        context: RequestContext,
+        state: &State,
+        change: SessionChange,
+    ) -> Result<u64, CallError> {
+        if let Some(key) = limit_key(&context, &self.rights(state, &context)) {
+            self.count(RateLimitKind::SessionChanges, key)?;
+        }
+        self.propose_login(context, state.policy(), PolicyChange::Session(change)).await
     }
 
     /// Checks a login against the current policy, and proposes it only if the policy allows it.

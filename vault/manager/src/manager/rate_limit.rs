@@ -16,12 +16,19 @@ use parking_lot::Mutex;
 /// because every JWT gets its own bucket.
 const PRUNE_THRESHOLD: usize = 1_000;
 
+/// The login rate for each JWT over Vault's API. Kubernetes controllers log in with the same JWT
+/// for every object that they manage, so one JWT may use half of its identity's allowance.
+const JWT_LOGINS: Rate =
+    Rate { burst: PROGRAM_LOGINS.burst / 2, every_secs: PROGRAM_LOGINS.every_secs * 2 };
+
 /// A rate-limited operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RateLimitKind {
     Reads,
     Logins,
     ProgramLogins,
+    JwtLogins,
+    SessionChanges,
     Guesses,
     AcmeAccount,
     AcmeKey,
@@ -40,7 +47,8 @@ impl RateLimitKind {
         match self {
             Self::Reads => READS,
             Self::Logins => LOGINS,
-            Self::ProgramLogins => PROGRAM_LOGINS,
+            Self::ProgramLogins | Self::SessionChanges => PROGRAM_LOGINS,
+            Self::JwtLogins => JWT_LOGINS,
             Self::Guesses => GUESSES,
             Self::AcmeAccount => ACCOUNT_CHANGES,
             Self::AcmeKey => KEY_CHANGES,
@@ -54,6 +62,8 @@ impl RateLimitKind {
         match self {
             Self::Reads => "reads of secrets",
             Self::Logins | Self::ProgramLogins => "logins",
+            Self::JwtLogins => "logins with this JWT",
+            Self::SessionChanges => "child tokens and renewals",
             Self::Guesses => "wrong guesses of a value",
             Self::AcmeAccount => "changes by this ACME account",
             Self::AcmeKey => "changes by the accounts of this ACME key",

@@ -1,5 +1,6 @@
 //! Encoding for identities, groups and bindings, and for changes to them.
 
+mod leases;
 mod requests;
 mod trust;
 
@@ -68,17 +69,19 @@ pub(super) fn step_to(step: &PolicyChange) -> stored::AccessStep {
             by: by.0.to_vec(),
             code: code.map(|code| code.0.to_vec()),
         }),
+        PolicyChange::Session(change) => leases::change_to(*change),
         PolicyChange::Logout(key) => Stored::Logout(key.bytes().to_vec()),
         PolicyChange::SetIssuer(issuer) => Stored::SetIssuer(trust::issuer_to(issuer)),
         PolicyChange::RemoveIssuer { name, force } => {
             Stored::RemoveIssuer(stored::RemoveIssuer { name: name.to_string(), force: *force })
         }
         PolicyChange::JwtLogin(entry) => Stored::JwtLogin(trust::entry_to(entry)),
-        PolicyChange::TokenLogin { session, token, from } => {
+        PolicyChange::TokenLogin { session, token, from, is_extensible } => {
             Stored::TokenLogin(stored::TokenLogIn {
                 session: session.bytes().to_vec(),
                 token: token.0.to_vec(),
                 from: from.to_string(),
+                is_extensible: *is_extensible,
             })
         }
     };
@@ -118,6 +121,8 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
             by: Fingerprint(digest(&one.by)?),
             code: code(one.code)?,
         },
+        Stored::CreateSession(one) => PolicyChange::Session(leases::child_from(&one)?),
+        Stored::RenewSession(one) => PolicyChange::Session(leases::renewal_from(&one)?),
         Stored::Logout(key) => PolicyChange::Logout(key_from(&key)?),
         Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(issuer_from(issuer)?),
         Stored::RemoveIssuer(one) => {
@@ -128,6 +133,7 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
             session: key_from(&one.session)?,
             token: TokenDigest(digest(&one.token)?),
             from: one.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
+            is_extensible: one.is_extensible,
         },
     })
 }
@@ -217,7 +223,8 @@ pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, Code
 fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
     let groups = session.groups.iter().map(ToString::to_string).collect();
-    let mut stored = stored::Session { key, until, groups, ..stored::Session::default() };
+    let lease = session.lease.map(leases::lease_to);
+    let mut stored = stored::Session { key, until, groups, lease, ..stored::Session::default() };
     let place = |at: Option<usize>| at.and_then(|at| u32::try_from(at).ok());
     match &session.by {
         SessionOrigin::SshKey(key) => stored.by = key.0.to_vec(),
@@ -241,7 +248,8 @@ fn session_from(identity: &Identity, session: &stored::Session) -> Result<Sessio
         _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
     };
     let (key, until) = (key_from(&session.key)?, Timestamp::from_nanos(session.until));
-    Ok(Session { key, by, until, groups: subjects_from(&session.groups)? })
+    let lease = session.lease.as_ref().map(leases::lease_from).transpose()?;
+    Ok(Session { key, by, until, lease, groups: subjects_from(&session.groups)? })
 }
 
 fn login_to(login: &Login) -> stored::Login {

@@ -1,14 +1,14 @@
 //! Logins with an SSH key, a JWT or a token, and the login line that tells a client where to
 //! connect and which CA to trust.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
 use coffer_core::access::JwtRequest;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::CHALLENGE_SECS;
 use coffer_core::state::State;
-use coffer_manager::{Manager, RequestContext};
+use coffer_manager::{Manager, RateLimitKind, RequestContext};
 use coffer_os::{clock, entropy};
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
@@ -38,6 +38,11 @@ pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
             "logging in and out only applies to remote callers, not to the local socket",
         )
     })
+}
+
+pub(super) fn address_of(context: &RequestContext) -> Result<IpAddr, Status> {
+    let address = context.actor.as_ref().and_then(|actor| actor.address);
+    address.ok_or_else(|| Status::internal("the caller's address is not known"))
 }
 
 /// Builds a challenge from the current time and an HMAC of that time and the key.
@@ -85,8 +90,7 @@ async fn create_session(
     let code = code.transpose().map_err(invalid)?;
     if !token.is_empty() {
         let token = AccessToken::parse(&token).map_err(invalid)?;
-        let from = context.actor.as_ref().and_then(|actor| actor.address);
-        let from = from.ok_or_else(|| Status::internal("the caller's address is not known"))?;
+        let from = address_of(&context)?;
         return Ok(manager.log_in_by_token(context, key, from, &token).await?);
     }
     if !jwt.is_empty() {
@@ -97,7 +101,13 @@ async fn create_session(
             ObjectId::from_entropy(entropy::random()),
         );
         let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
-        let entering = manager.log_in_by_jwt(context, &jwt, provider.as_ref(), &request);
+        let entering = manager.log_in_by_jwt(
+            context,
+            &jwt,
+            provider.as_ref(),
+            &request,
+            RateLimitKind::Logins,
+        );
         return Ok(Box::pin(entering).await?);
     }
     if !is_fresh(&request.challenge, &key, clock::now().secs()) {

@@ -39,6 +39,7 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
         keys: keys.map(|keys| KeySet::parse(&keys).map(Arc::new)).transpose().map_err(invalid)?,
         ca: issuer.ca.as_deref().map(ca_from).transpose()?,
         is_private: issuer.is_private,
+        audiences: issuer.audiences,
         client: (!id.is_empty()).then_some(OidcClient { id, scopes, groups_claim }),
     })
 }
@@ -62,7 +63,8 @@ fn issuer_to(issuer: &Issuer) -> v1::Issuer {
     let (name, kind, url) =
         (issuer.name.to_string(), issuer.kind.to_string(), issuer.url.to_string());
     let (ca, is_private) = (issuer.ca.clone(), issuer.is_private);
-    v1::Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim }
+    let audiences = issuer.audiences.clone();
+    v1::Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences }
 }
 
 pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer> {
@@ -95,10 +97,14 @@ pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status
     })
 }
 
-fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
+pub(super) fn generate_token() -> AccessToken {
     let mut random = Zeroizing::new([0; ENTROPY_BYTES]);
     entropy::fill(random.as_mut());
-    let secret = AccessToken::new(&random);
+    AccessToken::new(&random)
+}
+
+fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
+    let secret = generate_token();
     let from: Result<_, _> = wanted.from.iter().map(|network| Network::parse(network)).collect();
     let until = if wanted.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(wanted.until) };
     let (digest, from) = (TokenDigest(secret.digest()), from.map_err(invalid)?);

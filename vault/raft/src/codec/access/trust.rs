@@ -47,6 +47,7 @@ pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
         ca: issuer.ca.clone(),
         is_private: issuer.is_private,
         client: issuer.client.clone().map(client),
+        audiences: issuer.audiences.clone(),
     }
 }
 
@@ -62,6 +63,7 @@ pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecEr
         ca: issuer.ca,
         is_private: issuer.is_private,
         client: issuer.client.map(client),
+        audiences: issuer.audiences,
     }))
 }
 

@@ -3,7 +3,8 @@
 
 use coffer_core::access::{
     self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerKind, IssuerName, JwtEntry,
-    JwtLogin, Login, Names, Network, OidcClient, Policy, PolicyChange, Role, SubjectName,
+    JwtLogin, LeaseTerms, Login, Names, Network, OidcClient, Policy, PolicyChange, Role,
+    SessionChange, SubjectName,
 };
 use coffer_pki::jwt::KeySet;
 use coffer_pki::public::KeyDigest as SessionKey;
@@ -21,14 +22,15 @@ fn issuer() -> Issuer {
         keys: Some(KeySet::parse(keys.as_bytes()).unwrap().into()),
         ca: Some("pem".into()),
         is_private: true,
+        audiences: Vec::new(),
         client: Some(OidcClient { id: "c".into(), scopes: "a b".into(), groups_claim: "g".into() }),
     }
 }
 
 /// The number of steps applied to build the policy in the golden snapshot.
-const SNAPSHOT_STEPS: usize = 7;
+const SNAPSHOT_STEPS: usize = 10;
 
-fn steps() -> [(&'static str, PolicyChange); 9] {
+fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
     let [ci, new, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
     let [first, second, person] = [
         "github repository_id=1 environment=a",
@@ -87,9 +89,27 @@ fn steps() -> [(&'static str, PolicyChange); 9] {
                 newcomer,
             })),
         ),
-        ("access-token-login", PolicyChange::TokenLogin { session: key(3), token, from }),
+        (
+            "access-token-login",
+            PolicyChange::TokenLogin { session: key(3), token, from, is_extensible: true },
+        ),
+    ]
+    .into_iter()
+    .chain(session_steps(key(3), key(4)))
+    .chain([
         ("access-remove-token", PolicyChange::Identity(Box::new(removal))),
         ("access-remove-issuer", PolicyChange::RemoveIssuer { name: issuer().name, force: true }),
+    ])
+}
+
+fn session_steps(parent: SessionKey, key: SessionKey) -> [(&'static str, PolicyChange); 3] {
+    let terms = LeaseTerms { ttl_ns: 20, max_ttl_ns: 50, is_renewable: true };
+    let github = Issuer::preset(&IssuerName::parse("github").unwrap()).unwrap();
+    let github = Issuer { audiences: vec!["vault".into()], ..github };
+    [
+        ("access-audiences", PolicyChange::SetIssuer(github.into())),
+        ("access-child", PolicyChange::Session(SessionChange::CreateChild { key, parent, terms })),
+        ("access-renew", PolicyChange::Session(SessionChange::Renew { key, ttl_ns: 30 })),
     ]
 }
 

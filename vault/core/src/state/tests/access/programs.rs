@@ -1,6 +1,8 @@
 //! Tests for issuers, JWTs and access tokens: who can log in with them, for how long, and who may
 //! configure them.
 
+mod bearer;
+
 use coffer_pki::url::HttpsUrl;
 
 use super::logins::is_in;
@@ -70,7 +72,12 @@ fn token(name: &str, secret: &str, until_ns: u64) -> Action {
 
 fn token_login(session: &str, secret: &str, from: &str) -> Action {
     let (session, token) = (key_of(session), AccessDigest(bytes_of(secret)));
-    Action::Access(PolicyChange::TokenLogin { session, token, from: from.parse().unwrap() })
+    Action::Access(PolicyChange::TokenLogin {
+        session,
+        token,
+        from: from.parse().unwrap(),
+        is_extensible: false,
+    })
 }
 
 #[test]

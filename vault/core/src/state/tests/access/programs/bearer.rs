@@ -1,0 +1,133 @@
+//! Tests for bearer tokens: child sessions, renewals and their limits.
+
+use super::*;
+use crate::access::{LeaseTerms, SessionChange};
+
+const TERMS: LeaseTerms = LeaseTerms { ttl_ns: 0, max_ttl_ns: 0, is_renewable: true };
+
+/// Returns a cluster with a person's session `bob`, a JWT session `job` and an access token `t`.
+fn logged_in() -> World {
+    let mut world = world_of(&["bob developer *"]);
+    world.root([job("job"), token("ci", "t", 20 * HOUR)]);
+    world
+}
+
+fn child(name: &str, parent: &str, terms: LeaseTerms) -> Action {
+    let (key, parent) = (key_of(name), key_of(parent));
+    Action::Access(PolicyChange::Session(SessionChange::CreateChild { key, parent, terms }))
+}
+
+fn renew(name: &str, ttl_ns: u64) -> Action {
+    Action::Access(PolicyChange::Session(SessionChange::Renew { key: key_of(name), ttl_ns }))
+}
+
+fn log_out(name: &str) -> Action {
+    Action::Access(PolicyChange::Logout(key_of(name)))
+}
+
+fn secs_left(world: &World, name: &str) -> u64 {
+    world.rights(name).session().unwrap().secs_left(world.now)
+}
+
+#[test]
+fn descendants_are_revoked_with_their_ancestor() {
+    for (parent, ending) in [
+        ("bob", vec![log_out("bob")]),
+        ("job", vec![log_out("job")]),
+        ("job", vec![log_out("job"), log_in("job", "bob", None)]),
+        ("job", vec![unset(github(), true)]),
+        ("t", vec![log_out("a")]),
+        ("t", vec![change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("t"))))]),
+        ("t", [true, false].map(|is| change("ci", |ci| ci.is_suspended = Some(is))).into()),
+    ] {
+        let mut world = logged_in();
+        world.root([child("a", parent, TERMS), child("b", "a", TERMS)]);
+        assert_eq!(world.by("b", secret("a")), Ok(()));
+        world.root(ending.clone());
+        for action in [secret("b"), renew("b", 0), child("c", "b", TERMS)] {
+            assert!(world.by("b", action).is_err(), "{ending:?}");
+        }
+    }
+}
+
+#[test]
+fn zero_and_overflowing_lifetimes_still_expire() {
+    for (parent, ttl_ns, max_ttl_ns, expected_ns) in [
+        ("t", 0, 0, HOUR),
+        ("t", 1, 0, 1),
+        ("t", 0, SECOND, SECOND),
+        ("t", u64::MAX, u64::MAX, SESSION_NS),
+        ("job", u64::MAX, 0, HOUR),
+    ] {
+        let mut world = logged_in();
+        world.root([child("a", parent, LeaseTerms { ttl_ns, max_ttl_ns, ..TERMS })]);
+        world.now = world.now.plus(expected_ns - 1);
+        assert!(is_in(&world, "a") && secs_left(&world, "a") == 1, "{parent} {ttl_ns}");
+        world.now = world.now.plus(1);
+        assert!(world.by("a", renew("a", HOUR)).is_err() && !is_in(&world, "a"), "{ttl_ns}");
+    }
+}
+
+#[test]
+fn renewal_stops_at_the_limit_of_each_session() {
+    let mut world = logged_in();
+    let (session, token, from) = (key_of("role"), AccessDigest(bytes_of("t")), [10; 4].into());
+    world.root([
+        Action::Access(PolicyChange::TokenLogin { session, token, from, is_extensible: true }),
+        token_login("cli", "t", "10.0.0.1"),
+        child("capped", "t", LeaseTerms { max_ttl_ns: HOUR, ..TERMS }),
+        child("fixed", "t", LeaseTerms { is_renewable: false, ..TERMS }),
+    ]);
+    world.now = world.now.plus(HOUR - 1);
+    for (name, expected) in [("job", 1), ("cli", 1), ("capped", 1), ("role", 12 * 3_600)] {
+        world.root([renew(name, u64::MAX)]);
+        assert_eq!(secs_left(&world, name), expected, "{name}");
+    }
+    for name in ["fixed", "bob", "t"] {
+        assert_eq!(world.error_for(name, renew(name, 0)), "lease is not renewable");
+    }
+    world.now = world.now.plus(11 * HOUR);
+    world.root([renew("role", u64::MAX)]);
+    world.now = Timestamp::from_nanos(20 * HOUR);
+    assert!(!is_in(&world, "role") && !is_in(&world, "t"));
+}
+
+#[test]
+fn children_inherit_networks_and_provider_groups() {
+    let mut world = logged_in();
+    let person = jwt_login("pat", "jwt corp sub=s", |entry| {
+        entry.groups = vec![subject("corp:ops")];
+        entry.newcomer = Some((subject("pat"), id_of("pat")));
+    });
+    world.root([give("corp:ops developer *", FOREVER), person]);
+    world.root([child("a", "pat", TERMS), renew("a", 0), child("b", "t", TERMS)]);
+    assert_eq!(world.by("a", secret("a")), Ok(()));
+    for name in ["t", "b"] {
+        let allows = |byte: u8| world.rights(name).require_login_from([byte; 4].into()).is_ok();
+        assert!(allows(10) && !allows(11), "{name}");
+    }
+}
+
+#[test]
+fn nesting_is_bounded_and_orphans_are_not_counted() {
+    let mut world = logged_in();
+    world.root(["job", "1", "2", "3", "4"].windows(2).map(|pair| child(pair[1], pair[0], TERMS)));
+    assert!(world.error_for("4", child("5", "4", TERMS)).contains("at most 4 deep"));
+    world.root([log_out("2")]);
+    let policy = world.state.policy();
+    assert_eq!(policy.sessions_of(policy.identity("ci").unwrap(), world.now), 2);
+}
+
+#[test]
+fn extra_audiences_are_bounded_and_only_for_programs() {
+    let mut world = world_of(&["alice admin *"]);
+    for (issuer, audience, count, is_accepted) in [
+        (github(), "vault", 64, true),
+        (github(), "vault", 65, false),
+        (github(), "", 1, false),
+        (corp(), "vault", 1, false),
+    ] {
+        let issuer = Issuer { audiences: vec![audience.to_owned(); count], ..issuer };
+        assert_eq!(world.by("alice", set(issuer)).is_ok(), is_accepted, "{count} of {audience}");
+    }
+}

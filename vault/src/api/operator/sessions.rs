@@ -1,0 +1,155 @@
+//! The `Sessions` service: logins, child sessions and renewals for clients with bearer tokens.
+
+use coffer_core::access::{
+    JwtRequest, LeaseTerms, PolicyChange, Rights, Session, SessionChange, SessionOrigin,
+};
+use coffer_core::id::ObjectId;
+use coffer_core::state::command::Action;
+use coffer_core::time::Timestamp;
+use coffer_manager::{Manager, RateLimitKind};
+use coffer_os::entropy;
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::jwt::quoted;
+use coffer_pki::public::KeyDigest;
+use coffer_proto::v1;
+use coffer_proto::v1::session_login_request::Credential;
+use coffer_proto::v1::sessions_server::Sessions;
+use coffer_raft::Freshness;
+use tonic::{Request, Response, Status};
+use zeroize::Zeroizing;
+
+use super::login::address_of;
+use super::subjects::name_from;
+use super::trust::generate_token;
+use crate::api::convert::{nanos, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+const NS_PER_SEC: u64 = 1_000_000_000;
+
+type SessionResponse = Result<Response<v1::BearerSession>, Status>;
+
+impl Sessions for Daemon {
+    async fn login(&self, request: Request<v1::SessionLoginRequest>) -> SessionResponse {
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let v1::SessionLoginRequest { identity, credential } = request.into_inner();
+        let (token, key) = generate();
+        let index = match credential {
+            Some(Credential::Jwt(jwt)) => {
+                let jwt = Zeroizing::new(jwt);
+                let wanted = (!identity.is_empty()).then(|| name_from(&identity)).transpose()?;
+                let id = ObjectId::from_entropy(entropy::random());
+                let request = JwtRequest { session: key, wanted: wanted.as_ref(), code: None, id };
+                let limit = RateLimitKind::JwtLogins;
+                Box::pin(manager.log_in_by_jwt(context, jwt.trim(), None, &request, limit)).await?
+            }
+            Some(Credential::AccessToken(secret)) => {
+                let (secret, from) = (Zeroizing::new(secret), address_of(&context)?);
+                Box::pin(manager.log_in_by_role(context, key, from, &identity, secret.trim()))
+                    .await?
+            }
+            None => return Err(Status::invalid_argument("expected a JWT or an access token")),
+        };
+        respond(&manager, index, key, token.expose()).await
+    }
+
+    async fn lookup(&self, request: Request<v1::OwnSessionRequest>) -> SessionResponse {
+        let (manager, _, rights) = self.view_for(&request).await?;
+        describe(&rights, manager.now()).map(Response::new)
+    }
+
+    async fn create(&self, request: Request<v1::CreateSessionRequest>) -> SessionResponse {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (request, parent) = (request.into_inner(), own_session(&rights)?.key);
+        rights.require_same_policies(&request.policies).or_status()?;
+        if !request.display_name.is_empty() {
+            context.note(&format!("name={}", quoted(&request.display_name)));
+        }
+        let terms = LeaseTerms {
+            ttl_ns: request.ttl_secs.saturating_mul(NS_PER_SEC),
+            max_ttl_ns: request.max_ttl_secs.saturating_mul(NS_PER_SEC),
+            is_renewable: request.is_renewable,
+        };
+        let (token, key) = generate();
+        let change = SessionChange::CreateChild { key, parent, terms };
+        let index = manager.change_session(context, &view.state, change).await?;
+        respond(&manager, index, key, token.expose()).await
+    }
+
+    async fn renew(&self, request: Request<v1::RenewSessionRequest>) -> SessionResponse {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let session = own_session(&rights)?;
+        if session.is_access_token() {
+            return describe(&rights, manager.now()).map(Response::new);
+        }
+        let ttl_ns = request.get_ref().ttl_secs.saturating_mul(NS_PER_SEC);
+        let change = SessionChange::Renew { key: session.key, ttl_ns };
+        let index = manager.change_session(context, &view.state, change).await?;
+        respond(&manager, index, session.key, "").await
+    }
+
+    async fn revoke(&self, request: Request<v1::OwnSessionRequest>) -> SessionResponse {
+        let context = request_context(&request, &[])?;
+        let (manager, _, rights) = self.view_for(&request).await?;
+        let session = own_session(&rights)?;
+        if !session.is_access_token() {
+            manager.act_for(context, Action::Access(PolicyChange::Logout(session.key))).await?;
+        }
+        describe(&rights, manager.now()).map(Response::new)
+    }
+}
+
+fn generate() -> (AccessToken, KeyDigest) {
+    let token = generate_token();
+    let key = KeyDigest::from_bytes(token.digest());
+    (token, key)
+}
+
+fn own_session(rights: &Rights) -> Result<&Session, Status> {
+    rights.require_login().or_status()?;
+    rights.session().ok_or_else(|| {
+        Status::invalid_argument(
+            "this request needs a token. To get one, run: coffer access token create NAME",
+        )
+    })
+}
+
+/// Describes a session after the log entry that created or renewed it has been applied.
+async fn respond(manager: &Manager, index: u64, key: KeyDigest, token: &str) -> SessionResponse {
+    let (view, now) = (manager.read_as(Freshness::AtLeast(index)).await?, manager.now());
+    let session = describe(&view.state.policy().rights_of_key(&key, now), now)?;
+    Ok(Response::new(v1::BearerSession { token: token.to_owned(), ..session }))
+}
+
+fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status> {
+    let caller = v1::BearerSession {
+        identity: rights.subjects().next().unwrap_or("root").to_owned(),
+        identity_id: rights.identity().map(|one| one.id.to_string()).unwrap_or_default(),
+        policies: rights.policies(),
+        ..v1::BearerSession::default()
+    };
+    let Some(session) = rights.session() else {
+        return rights.require_login().or_status().map(|()| caller);
+    };
+    let lease = session.lease;
+    let kind = match session.by {
+        _ if session.is_access_token() => v1::SessionKind::AccessToken,
+        _ if lease.is_some_and(|lease| lease.parent.is_some()) => v1::SessionKind::Child,
+        SessionOrigin::Jwt(_) => v1::SessionKind::JwtLogin,
+        SessionOrigin::Token(_) => v1::SessionKind::TokenLogin,
+        SessionOrigin::SshKey(_) => v1::SessionKind::Other,
+    };
+    Ok(v1::BearerSession {
+        id: session.id(),
+        kind: kind.into(),
+        until: nanos(session.until),
+        ttl_secs: session.secs_left(now),
+        issued_at: lease.map_or(0, |lease| nanos(lease.issued_at)),
+        initial_ttl_secs: lease.map_or(0, |lease| lease.terms.ttl_ns / NS_PER_SEC),
+        max_ttl_secs: lease.map_or(0, |lease| lease.terms.max_ttl_ns / NS_PER_SEC),
+        is_renewable: lease.is_some_and(|lease| lease.terms.is_renewable),
+        ..caller
+    })
+}
