@@ -68,7 +68,7 @@ impl VaultServer {
             return Ok(of.clone());
         }
         let manager = self.daemon.manager()?;
-        let Some(key) = token.as_ref().and_then(|token| bearer_key(token)) else {
+        let Some((key, token)) = token.and_then(|token| Some((bearer_key(&token)?, token))) else {
             return Err(self.refuse(&Rights::default(), address, "missing or malformed token"));
         };
         let look_up = || {
@@ -84,6 +84,7 @@ impl VaultServer {
         }
         match (rights.identity(), rights.require_login_from(address)) {
             (Some(identity), Ok(())) => {
+                coffer_vault::attach_token(&mut head.extensions, token);
                 Ok(Peer::remote(Proof::Key(key), LimitKey::Identity(identity.id), address))
             }
             (Some(_), Err(refused)) => Err(self.refuse(&rights, address, &refused.text)),

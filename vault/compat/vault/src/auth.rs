@@ -1,11 +1,169 @@
 //! Logins and tokens: `auth/*` and `sys/auth`.
 
-use axum::response::Response;
+mod responses;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Extensions;
+use axum::response::Response;
+use coffer_proto::v1;
+use coffer_proto::v1::session_login_request::Credential;
+use coffer_proto::v1::sessions_client::SessionsClient;
+use tonic::Code;
+use zeroize::Zeroizing;
+
+use crate::envelope::{self, Envelope};
 use crate::failure::Failure;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, Operation};
+use crate::{route, times};
+use responses::{Auth, Lookup};
+
+const CREATE_HINT: &str = "for an independent token, run `coffer access token create`";
+
+/// The token that a request was authenticated with.
+pub(crate) struct CallerToken(Zeroizing<String>);
+
+/// Stores a verified token with its request, because `lookup-self` and `renew-self` return it.
+pub fn attach_token(extensions: &mut Extensions, token: Zeroizing<String>) {
+    extensions.insert(Arc::new(CallerToken(token)));
+}
+
+impl CallerToken {
+    fn expose(&self) -> &str {
+        &self.0
+    }
+}
 
 /// Serves a decoded path such as `auth/token/lookup-self` or `sys/auth`.
-pub(crate) async fn serve(_request: ApiRequest, _path: &str) -> Result<Response, Failure> {
-    Err(Failure::unsupported("this auth method", "use a token from `coffer access token create`"))
+pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
+    match *route::without_slash(path).split('/').collect::<Vec<_>>() {
+        ["sys", "auth"] => list_methods(request).await,
+        ["auth", "token", "lookup-self"] => look_up(request).await,
+        ["auth", "token", "renew-self"] => renew(request).await,
+        ["auth", "token", "revoke-self"] => revoke(request).await,
+        ["auth", "token", "create"] => create(request).await,
+        ["auth", "token", "create" | "create-orphan" | "roles", ..] => {
+            Err(Failure::unsupported("orphan tokens or token roles", CREATE_HINT))
+        }
+        ["auth", "token", ..] => Err(Failure::unsupported(
+            "managing other tokens or their accessors",
+            "use lookup-self, renew-self or revoke-self, or `coffer access suspend`",
+        )),
+        ["auth", _, .., "login"] => log_in(request).await,
+        ["auth", _, .., "login", _] | ["auth", _, .., "oidc", _] => Err(Failure::unsupported(
+            "password or browser logins through Vault's API",
+            "run `coffer login`, then `coffer context env`",
+        )),
+        _ => Err(Failure::unsupported(
+            "configuring auth methods or their roles through Vault's API",
+            "use `coffer access trust` for JWTs, and `coffer access token create` for AppRole",
+        )),
+    }
+}
+
+async fn list_methods(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Read)?;
+    // The list is fixed, but the call authorizes and audits the request.
+    SessionsClient::new(request.channel).lookup(v1::OwnSessionRequest {}).await?;
+    Ok(envelope::mirrored(&responses::methods()))
+}
+
+/// Logs in at any mount. The parameters determine the method.
+async fn log_in(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Write)?;
+    let ApiRequest { channel, mut body, .. } = request;
+    let (identity, credential) = match (body.take("jwt")?, body.take("role_id")?) {
+        (Some(jwt), None) => (body.or_default("role")?, Credential::Jwt(jwt)),
+        (None, Some(role)) => (role, Credential::AccessToken(body.or_default("secret_id")?)),
+        _ => {
+            let hint = "send either \"role\" and \"jwt\", or \"role_id\" and \"secret_id\"";
+            return Err(Failure::unsupported(
+                "logins other than JWT, Kubernetes and AppRole",
+                hint,
+            ));
+        }
+    };
+    let login = v1::SessionLoginRequest { identity, credential: Some(credential) };
+    let session = match SessionsClient::new(channel).login(login).await {
+        // Unlike other denials, a failed login has status 400 and gives its reason.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            return Err(Failure::invalid(status.message()));
+        }
+        response => response?.into_inner(),
+    };
+    Ok(Envelope::auth(Auth::of(&session, &session.token)).with_warning(body.warning()).ok())
+}
+
+async fn look_up(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Read).or_else(|_| request.require(Operation::Write))?;
+    let session = SessionsClient::new(request.channel).lookup(v1::OwnSessionRequest {}).await?;
+    let token = request.token.as_deref().map_or("", CallerToken::expose);
+    Ok(Envelope::data(Lookup::of(session.get_ref(), token)).ok())
+}
+
+async fn create(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Write)?;
+    let ApiRequest { channel, mut body, .. } = request;
+    body.refuse(&["no_parent", "id", "entity_alias", "role_name"], CREATE_HINT)?;
+    body.refuse(&["no_default_policy", "bound_cidrs"], "a child token has its parent's rights")?;
+    body.refuse(&["num_uses", "period"], "set \"ttl\" and \"explicit_max_ttl\" instead")?;
+    if !matches!(body.or_default::<String>("type")?.as_str(), "" | "service") {
+        return Err(Failure::unsupported("batch tokens", "leave out \"type\""));
+    }
+    // `lease` is the former name of `ttl`.
+    let (ttl, lease): (Duration, Duration) = (body.or_default("ttl")?, body.or_default("lease")?);
+    let ttl_secs = if ttl.is_zero() { lease } else { ttl }.as_secs();
+    let child = v1::CreateSessionRequest {
+        ttl_secs,
+        max_ttl_secs: body.or_default::<Duration>("explicit_max_ttl")?.as_secs(),
+        is_renewable: body.take("renewable")?.unwrap_or(true),
+        policies: body.or_default("policies")?,
+        display_name: body.or_default("display_name")?,
+    };
+    let meta = body.take_json("meta").filter(|json| json.get() != "{}");
+    let session = SessionsClient::new(channel).create(child).await?.into_inner();
+    Ok(Envelope::auth(Auth::of(&session, &session.token))
+        .with_warning(cap_warning(ttl_secs, &session))
+        .with_warning(meta.map(|_| "Coffer does not store a token's \"meta\"".to_owned()))
+        .with_warning(body.warning())
+        .ok())
+}
+
+async fn renew(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Write)?;
+    let ApiRequest { channel, mut body, token, .. } = request;
+    let ttl_secs = body.or_default::<Duration>("increment")?.as_secs();
+    let renewal = v1::RenewSessionRequest { ttl_secs };
+    let session = SessionsClient::new(channel).renew(renewal).await?.into_inner();
+    let warning = match session.kind() {
+        v1::SessionKind::AccessToken => Some("an access token's expiry cannot change".to_owned()),
+        _ => cap_warning(ttl_secs, &session),
+    };
+    let auth = Auth::of(&session, token.as_deref().map_or("", CallerToken::expose));
+    Ok(Envelope::auth(auth).with_warning(warning).with_warning(body.warning()).ok())
+}
+
+async fn revoke(request: ApiRequest) -> Result<Response, Failure> {
+    request.require(Operation::Write)?;
+    let session = SessionsClient::new(request.channel).revoke(v1::OwnSessionRequest {}).await?;
+    if session.get_ref().kind() != v1::SessionKind::AccessToken {
+        return Ok(envelope::no_content());
+    }
+    let warning = format!(
+        "this access token is still valid. To revoke it, run: coffer access token rm {}",
+        session.get_ref().id
+    );
+    Ok(Envelope::data(()).with_warning(Some(warning)).ok())
+}
+
+/// Returns Vault's warning for a lifetime that is shorter than requested.
+fn cap_warning(wanted_secs: u64, session: &v1::BearerSession) -> Option<String> {
+    let wanted_secs = if wanted_secs == 0 { session.initial_ttl_secs } else { wanted_secs };
+    (session.ttl_secs < wanted_secs).then(|| {
+        let [wanted, granted] = [wanted_secs, session.ttl_secs].map(times::duration);
+        format!(
+            "TTL of \"{wanted}\" exceeded the effective max_ttl of \"{granted}\"; TTL value is capped accordingly"
+        )
+    })
 }

@@ -23,6 +23,7 @@ use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 use zeroize::Zeroizing;
 
+pub use auth::attach_token;
 pub use body::BODY_BYTES_MAX;
 use failure::Failure;
 use request::ApiRequest;

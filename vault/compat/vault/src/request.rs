@@ -1,9 +1,12 @@
 //! Parses the method, headers, query string and body of a request.
 
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 
+use crate::auth::CallerToken;
 use crate::failure::Failure;
 use crate::params::Params;
 use crate::{Channel, body};
@@ -30,6 +33,7 @@ pub(crate) struct ApiRequest {
     pub(crate) operation: Operation,
     pub(crate) query: Params,
     pub(crate) body: Params,
+    pub(crate) token: Option<Arc<CallerToken>>,
 }
 
 impl ApiRequest {
@@ -59,7 +63,7 @@ impl ApiRequest {
         };
         let body = body::read(body, is_public).await?;
         let body = Params::parse_body(&body, has_type(&head.headers, FORM))?;
-        Ok(Self { channel, operation, query, body })
+        Ok(Self { channel, operation, query, body, token: head.extensions.get().cloned() })
     }
 
     /// Fails with status 405 unless the request has this operation.
