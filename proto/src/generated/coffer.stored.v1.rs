@@ -1412,6 +1412,44 @@ pub struct Session {
     pub token: ::core::option::Option<u32>,
     #[prost(string, repeated, tag = "42")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "240")]
+    pub lease: ::core::option::Option<Lease>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lease {
+    /// The key of the session, or the digest of the access token, that created this session.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub parent: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(uint64, tag = "2")]
+    pub issued_at: u64,
+    #[prost(message, optional, tag = "3")]
+    pub terms: ::core::option::Option<LeaseTerms>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseTerms {
+    #[prost(uint64, tag = "1")]
+    pub ttl_ns: u64,
+    /// Zero means no limit.
+    #[prost(uint64, tag = "2")]
+    pub max_ttl_ns: u64,
+    #[prost(bool, tag = "3")]
+    pub is_renewable: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSession {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub parent: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "3")]
+    pub terms: ::core::option::Option<LeaseTerms>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewSession {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub ttl_ns: u64,
 }
 /// A program's session. In a snapshot, it comes after its identity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1451,6 +1489,9 @@ pub struct Issuer {
     pub is_private: bool,
     #[prost(message, optional, tag = "7")]
     pub client: ::core::option::Option<OidcClient>,
+    /// The audiences that are accepted in addition to the cluster's own.
+    #[prost(string, repeated, tag = "240")]
+    pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OidcClient {
@@ -1493,6 +1534,8 @@ pub struct TokenLogIn {
     pub token: ::prost::alloc::vec::Vec<u8>,
     #[prost(string, tag = "3")]
     pub from: ::prost::alloc::string::String,
+    #[prost(bool, tag = "240")]
+    pub is_extensible: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Invitation {
@@ -1505,7 +1548,7 @@ pub struct Invitation {
 pub struct AccessStep {
     #[prost(
         oneof = "access_step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 20, 21"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 20, 21, 240, 241"
     )]
     pub step: ::core::option::Option<access_step::Step>,
 }
@@ -1539,6 +1582,10 @@ pub mod access_step {
         Request(super::AccessRequestStep),
         #[prost(message, tag = "21")]
         Apply(super::AccessBatch),
+        #[prost(message, tag = "240")]
+        CreateSession(super::CreateSession),
+        #[prost(message, tag = "241")]
+        RenewSession(super::RenewSession),
     }
 }
 /// The steps from a policy file, which are applied atomically.

@@ -1,1 +1,196 @@
-//! Tests of tokens.
+//! Tests tokens and logins through Vault's API.
+
+use coffer_tests::vault_api::{self, Client, Reply};
+use coffer_tests::{cluster, wait_until};
+use serde_json::{Value, json};
+
+use crate::access::issuer::Issuer;
+use crate::access::people::{Person, as_root, words};
+
+const LOOKUP: &str = "auth/token/lookup-self";
+const RENEW: &str = "auth/token/renew-self";
+const REVOKE: &str = "auth/token/revoke-self";
+const CREATE: &str = "auth/token/create";
+
+/// Returns a client with the token that a response contains.
+#[track_caller]
+fn holding(client: &Client, reply: &Reply) -> Client {
+    client.with_token(reply.expect(200)["auth"]["client_token"].as_str().unwrap())
+}
+
+#[track_caller]
+fn child(parent: &Client, body: Value) -> Client {
+    holding(parent, &parent.post(CREATE, &body))
+}
+
+fn approle(client: &Client, role: &str, secret: &str) -> Reply {
+    client.post("auth/approle/login", &json!({"role_id": role, "secret_id": secret}))
+}
+
+fn ttl(client: &Client) -> u64 {
+    client.get(LOOKUP).data()["ttl"].as_u64().unwrap()
+}
+
+#[test]
+fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
+    let Some(nodes) = vault_api::nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let (node, secret) = (&nodes[at], vault_api::token(&nodes[at], "app", "reader", "shop-*"));
+    let (leader, follower) = (Client::of(node), Client::of(&nodes[1 - at]));
+    let login = holding(&leader, &approle(&follower.with_token("stale"), "app", &secret));
+    let first = holding(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
+    let second = child(&first, json!({}));
+    node.secret("shop-db", b"value");
+    assert_eq!(second.get("coffer/data/shop-db").data()["data"]["value"], "value");
+    second.get("coffer/data/bank-db").refused(403, "permission denied");
+
+    let renewed = holding(&follower, &login.post(RENEW, &json!({"increment": "5h"})));
+    assert!(renewed.token() == login.token() && ttl(&renewed) > 4 * 3_600);
+    assert_eq!(first.post(REVOKE, &json!({})).status, 204);
+    assert_eq!([&login, &first, &second].map(|one| one.get(LOOKUP).status), [200, 403, 403]);
+
+    // Spring renews and revokes the token that it was configured with, which other replicas share.
+    let shared = follower.with_token(&secret);
+    assert_eq!(
+        shared.post(RENEW, &json!({"increment": 1})).expect(200)["auth"]["renewable"],
+        false
+    );
+    let warning = shared.post(REVOKE, &json!({})).expect(200)["warnings"][0].clone();
+    assert!(ttl(&shared) > 89 * 86_400);
+    as_root(node, warning.as_str().unwrap().split_once("run: coffer ").unwrap().1);
+    assert_eq!([&shared, &login].map(|one| one.get(LOOKUP).status), [403, 403]);
+
+    wait_until("the child token's creation is audited", || {
+        let audit = node.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
+        assert!(!audit.contains("coffer_"), "{audit}");
+        audit.lines().any(|line| line.contains("create session") && line.contains("terraform"))
+    });
+}
+
+#[test]
+fn child_token_restrictions_are_enforced_or_refused() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let _daemon = node.start_cluster();
+    let secret = vault_api::token(&node, "app", "reader", "*");
+    let parent = Client::of(&node).with_token(&secret);
+    let brief = child(&parent, json!({"ttl": "1ns"}));
+    for (body, text) in [
+        (json!({"policies": ["default"]}), "'policies'"),
+        (json!({"policies": "app,root"}), "'policies'"),
+        (json!({"num_uses": 1}), "num_uses"),
+        (json!({"no_parent": "true"}), "no_parent"),
+        (json!({"period": "1h"}), "period"),
+        (json!({"type": "batch"}), "batch"),
+        (json!({"ttl": -1}), "ttl"),
+        (json!({"ttl": u64::MAX}), "ttl"),
+    ] {
+        parent.post(CREATE, &body).refused(400, text);
+    }
+    let own = parent.get(LOOKUP).data();
+    assert_eq!(own["id"], secret);
+    let fixed = child(&parent, json!({"policies": own["policies"], "ttl": 0, "renewable": false}));
+    assert_eq!(fixed.get(LOOKUP).data()["creation_ttl"], 3_600);
+    fixed.post(RENEW, &json!({})).refused(400, "lease is not renewable");
+    let capped = child(&parent, json!({"ttl": "10m", "explicit_max_ttl": "20m"}));
+    assert!(capped.post(RENEW, &json!({"increment": "1h"})).text().contains("capped"));
+    assert!((601..=1_200).contains(&ttl(&capped)));
+    let accessor = json!({"accessor": own["accessor"]});
+    capped.post("auth/token/revoke-accessor", &accessor).refused(400, "accessors");
+    assert_eq!(parent.get("sys/auth").data()["approle/"]["type"], "approle");
+
+    let socket = Client::socket(&node);
+    assert_eq!(socket.get(LOOKUP).data()["expire_time"], Value::Null);
+    socket.post(CREATE, &json!({})).refused(400, "needs a token");
+    wait_until("the token expires", || brief.get(LOOKUP).status == 403);
+    brief.post(RENEW, &json!({})).refused(403, "permission denied");
+}
+
+#[test]
+fn approle_failures_are_indistinguishable() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let _daemon = node.start_cluster();
+    let [own, other, far] = ["app", "other", "far --from 192.0.2.1"]
+        .map(|rest| as_root(&node, &format!("access token create -q {rest}")));
+    let client = Client::of(&node);
+    let session = holding(&client, &approle(&Client::socket(&node), "app", &own));
+    for (role, secret) in [
+        ("app", other.as_str()),
+        ("app", session.token().unwrap()),
+        ("app", ""),
+        ("", &own),
+        ("nobody", &own),
+        ("far", &far),
+    ] {
+        let errors = json!({"errors": ["invalid role or secret ID"]});
+        assert_eq!(approle(&client, role, secret).expect(400), errors, "{role}");
+    }
+    client.with_token(&far).get(LOOKUP).refused(403, "permission denied");
+    client.post("auth/userpass/login/app", &json!({"password": own})).refused(400, "password");
+}
+
+#[test]
+fn other_jwt_audiences_need_an_opt_in_per_issuer() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let _daemon = node.start_cluster();
+    let [k8s, ci] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
+    for (issuer, flags) in
+        [(&k8s, "k8s --kind kubernetes --audience vault --audience b"), (&ci, "ci --kind jwt")]
+    {
+        let add = format!("access issuer add {flags} --url {} --keys -", issuer.url());
+        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
+    }
+    let sub = "system:serviceaccount:shop:web";
+    as_root(&node, &format!("access trust pod k8s sub={sub} /kubernetes.io/serviceaccount/uid=u"));
+    as_root(&node, &format!("access trust job ci sub={sub}"));
+    let own = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
+    let client = Client::of(&node);
+    let login = |issuer: &Issuer, role: &str, aud: Value| {
+        let pod = json!({"serviceaccount": {"uid": "u"}});
+        let jwt = issuer.state().sign("", &json!({"sub": sub, "aud": aud, "kubernetes.io": pod}));
+        json!({"role": role, "jwt": jwt})
+    };
+    for (body, text) in [
+        (login(&ci, "job", json!("vault")), "another audience"),
+        (login(&k8s, "pod", json!("x")), "another audience"),
+        (login(&k8s, "pod", json!(["vault", "x"])), "several audiences"),
+        (login(&k8s, "job", json!("vault")), "matches no login of job"),
+        (login(&k8s, "nobody", json!("vault")), "matches no login of nobody"),
+    ] {
+        client.post("auth/jwt/login", &body).refused(400, text);
+    }
+    let job = holding(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(own))));
+    job.post(RENEW, &json!({"increment": "5h"})).expect(200);
+    assert!(ttl(&job) <= 3_600);
+
+    let same = login(&k8s, "pod", json!(["vault", "b"]));
+    let pods = [(); 2].map(|()| holding(&client, &client.post("auth/kubernetes/login", &same)));
+    assert_eq!(pods[0].post(REVOKE, &json!({})).status, 204);
+    assert_eq!(pods[1].get(LOOKUP).data()["meta"]["role"], "pod");
+    // External Secrets logs in once for each object, which exceeds the limit of `coffer login`.
+    for _ in 0..1_100 {
+        client.post("auth/kubernetes/login", &same).expect(200);
+    }
+}
+
+#[test]
+fn context_env_token_survives_a_restart_but_not_logout() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "");
+    let env = alice.coffer("context env").assert_ok();
+    let [addr, ca, token] = ["ADDR", "CACERT", "TOKEN"].map(|name| {
+        env.split_once(&format!("export VAULT_{name}='")).unwrap().1.split('\'').next().unwrap()
+    });
+    let client = Client::of(&node).with_token(token);
+    assert_eq!(addr, client.url());
+    assert!(std::fs::read_to_string(ca).unwrap().contains("CERTIFICATE"));
+    drop(daemon);
+    let _daemon = node.start();
+    wait_until("the token works again", || {
+        client.try_send("GET", LOOKUP, b"").is_some_and(|reply| reply.status == 200)
+    });
+    assert!(ttl(&client) > 11 * 3_600);
+    alice.coffer("logout").assert_ok();
+    client.get(LOOKUP).refused(403, "permission denied");
+}
