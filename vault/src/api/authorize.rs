@@ -254,9 +254,11 @@ impl CallAudit {
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let (code, touched) = (code_of(response), response.extensions().get::<TouchedObjects>());
         daemon.meters().calls.count(code.into());
-        // Nonces and renewal information are public, and ACME clients poll for them.
-        let is_public = matches!(self.call, Some(Call::AcmeNonce | Call::AcmeRenewal))
-            && code != Code::PermissionDenied;
+        // These calls return public information, and clients poll them.
+        let is_public = matches!(
+            self.call,
+            Some(Call::AcmeNonce | Call::AcmeRenewal | Call::PublicHealth | Call::PublicDownload)
+        ) && code != Code::PermissionDenied;
         if is_public || self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
         }

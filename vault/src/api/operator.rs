@@ -2,6 +2,7 @@
 
 mod access;
 mod acme_keys;
+mod anonymous;
 pub(super) mod api_port;
 mod audit;
 pub(super) mod audit_scan;

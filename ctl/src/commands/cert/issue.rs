@@ -62,6 +62,7 @@ async fn request(
         service: args.service.unwrap_or_default(),
         ttl_secs: args.ttl,
         usage: args.usage.unwrap_or_default(),
+        fit_to_profile: false,
     };
     let (cert, response) = Client::connect(host).await?.sign_cert(request).await?;
     if response.is_shortened {

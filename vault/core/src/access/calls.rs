@@ -183,6 +183,8 @@ calls! {
     AcmeNonce = 453, "/coffer.v1.Acme/Nonce", CallRule::Login;
     AcmeSubmit = 454, "/coffer.v1.Acme/Submit", CallRule::Login;
     AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
+    PublicHealth = 560, "/coffer.v1.Public/Health", CallRule::Login;
+    PublicDownload = 561, "/coffer.v1.Public/Download", CallRule::Login;
     ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
     ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
     ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);

@@ -227,6 +227,16 @@ impl Profile {
         })
     }
 
+    /// Limits a request's lifetime to the maximum, and defaults its use to the widest allowed.
+    pub fn fit(&self, request: CertificateRequest) -> CertificateRequest {
+        let (_, max) = self.lifetimes(&request);
+        CertificateRequest {
+            ttl_secs: request.ttl_secs.map(|secs| secs.min(max)),
+            usage: request.usage.or_else(|| Some(self.usage())),
+            ..request
+        }
+    }
+
     fn first_refused<'a>(&self, names: &'a [Name], variables: &Variables) -> Option<&'a Name> {
         let patterns = self.patterns(variables);
         let is_allowed = |name: &Name| match name {
@@ -255,14 +265,19 @@ impl Profile {
         }
     }
 
-    fn allow_ttl(&self, request: &CertificateRequest) -> Result<u64, AccessRefusal> {
+    /// Returns the default and the maximum lifetime for a request, in seconds.
+    fn lifetimes(&self, request: &CertificateRequest) -> (u64, u64) {
         let (default, max) = if matches!(request.holder, Holder::Acme { .. }) {
             (ACME_TTL_DEFAULT_SECS, ACME_TTL_DEFAULT_SECS)
         } else {
             (TTL_DEFAULT_SECS, MAX_TTL_DEFAULT_SECS)
         };
         let default = self.spec.ttl_secs.unwrap_or(default);
-        let max = self.spec.max_ttl_secs.unwrap_or_else(|| max.max(default));
+        (default, self.spec.max_ttl_secs.unwrap_or_else(|| max.max(default)))
+    }
+
+    fn allow_ttl(&self, request: &CertificateRequest) -> Result<u64, AccessRefusal> {
+        let (default, max) = self.lifetimes(request);
         match request.ttl_secs {
             None => Ok(default.min(max)),
             Some(secs) if (TTL_MIN_SECS..=max).contains(&secs) => Ok(secs),

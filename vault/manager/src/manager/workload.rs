@@ -82,6 +82,8 @@ pub struct SignRequest {
     pub service: Option<String>,
     pub usage: Option<Usage>,
     pub ttl_secs: Option<u64>,
+    /// Whether to adjust the request with `Profile::fit`.
+    pub fit_to_profile: bool,
 }
 
 /// A signed certificate. It must not leave the manager until its record is committed.
@@ -91,6 +93,8 @@ pub struct Signed {
     /// The certificate followed by its chain.
     pub chain: String,
     pub roots: String,
+    /// The signing CA and the path to its root, including the root.
+    pub issuer_path: String,
     /// Whether the certificate expires early because its CA does.
     pub is_shortened: bool,
 }
@@ -213,6 +217,7 @@ impl Manager {
             ttl_secs: asked.ttl_secs,
             replaces: None,
         };
+        let request = if asked.fit_to_profile { profile.fit(request) } else { request };
         match allowed {
             Ok(()) => Ok(request),
             Err(denied) => Err(profile.allow(&request).err().unwrap_or(denied)),
@@ -255,7 +260,8 @@ impl Manager {
         let leaf = self.with_signer(state, authority.signer(), |signer| signer.leaf(&plan, key))?;
         record.expiry_secs = leaf.not_after_secs;
         let (chain, roots) = (authority.chain(&leaf.pem, authority.signer()), authority.bundle());
-        Ok(Signed { record, leaf: leaf.pem, chain, roots, is_shortened: leaf.is_shortened })
+        let (issuer_path, is_shortened) = (authority.path(authority.signer()), leaf.is_shortened);
+        Ok(Signed { record, leaf: leaf.pem, chain, roots, issuer_path, is_shortened })
     }
 
     pub(crate) fn require_agreed_clock(&self) -> Result<(), CertError> {

@@ -38,6 +38,7 @@ impl Certs for Daemon {
             chain: signed.chain,
             roots: signed.roots,
             is_shortened: signed.is_shortened,
+            issuer_path: signed.issuer_path,
         }))
     }
 
@@ -232,6 +233,7 @@ fn parse_sign(asked: v1::SignCertRequest) -> Result<SignRequest, Status> {
         service: service.map(|name| name.as_str().to_ascii_lowercase()),
         usage: parse_usage(&asked.usage)?,
         ttl_secs: asked.ttl_secs,
+        fit_to_profile: asked.fit_to_profile,
     })
 }
 

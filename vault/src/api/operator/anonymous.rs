@@ -1,0 +1,47 @@
+//! The `Public` service, which needs no login and reads only this manager's own state.
+
+use coffer_proto::v1;
+use coffer_proto::v1::public_server::Public;
+use tonic::{Request, Response, Status};
+
+use crate::node::Daemon;
+
+impl Public for Daemon {
+    async fn health(
+        &self,
+        _: Request<v1::PublicHealthRequest>,
+    ) -> Result<Response<v1::PublicHealth>, Status> {
+        let manager = self.manager()?;
+        let id = manager.consensus().with_state(|state| Some(state.cluster()?.id.to_string()));
+        Ok(Response::new(v1::PublicHealth {
+            cluster_id: id.unwrap_or_default(),
+            has_leader: manager.consensus().raft_status().leader_member().is_some(),
+        }))
+    }
+
+    async fn download(
+        &self,
+        request: Request<v1::CaFileRequest>,
+    ) -> Result<Response<v1::CaFileResponse>, Status> {
+        let manager = self.manager()?;
+        let authority = manager.consensus().with_state(|state| state.workload().authority.clone());
+        let missing = || Status::not_found("there is no workload CA yet: run 'coffer cert roots'");
+        let authority = authority.ok_or_else(missing)?;
+        let content = match request.get_ref().file() {
+            v1::CaFile::Chain => authority.path(authority.signer()).into_bytes(),
+            v1::CaFile::CrlDer => {
+                let all = manager.workload_crls().await?;
+                let active = all.iter().find(|(id, _)| *id == authority.active);
+                let replaced = || Status::unavailable("the CA was just replaced: try again");
+                active.ok_or_else(replaced)?.1.der.clone()
+            }
+            v1::CaFile::CrlPem => {
+                let all = manager.workload_crls().await?;
+                let mut lists: Vec<_> = all.iter().collect();
+                lists.sort_by_key(|(id, _)| *id != authority.active);
+                lists.iter().map(|(_, crl)| crl.pem.as_str()).collect::<String>().into_bytes()
+            }
+        };
+        Ok(Response::new(v1::CaFileResponse { content }))
+    }
+}
