@@ -5,12 +5,18 @@
 
 mod auth;
 mod body;
+mod capabilities;
 mod envelope;
 mod failure;
+mod health;
+mod kv;
+mod mounts;
 mod params;
+mod pki;
 mod request;
 mod route;
 mod times;
+mod unsupported;
 
 use std::convert::Infallible;
 
@@ -68,9 +74,30 @@ async fn dispatch(channel: Channel, request: Request) -> Result<Response, Failur
     let path = route::decode(request.uri().path())?;
     let route = Route::of(&path);
     let request = ApiRequest::read(channel, request, route.is_public()).await?;
+    // The rare routes are boxed, so that they do not enlarge the future of every read and write.
     match route {
         Route::Auth | Route::Login => Box::pin(auth::serve(request, &path)).await,
-        _ => Err(Failure::unsupported("this endpoint", "see docs/reference/vault-api.md")),
+        Route::Kv { mount, endpoint, key } => kv::serve(request, mount, endpoint, key).await,
+        Route::Status(endpoint) => Box::pin(health::serve(request, endpoint)).await,
+        Route::Sys(rest) => Box::pin(serve_sys(request, route::without_slash(rest))).await,
+        Route::Sign(role) => Box::pin(pki::sign(request, role)).await,
+        Route::Issue(role) => Box::pin(pki::issue(request, role)).await,
+        Route::Revoke => Box::pin(pki::revoke(request)).await,
+        Route::Authority(file) => Box::pin(pki::download(request, file)).await,
+        Route::Unknown { mount, rest } => Box::pin(unsupported::serve(request, mount, rest)).await,
+    }
+}
+
+async fn serve_sys(request: ApiRequest, path: &str) -> Result<Response, Failure> {
+    if let Some(target) = path.strip_prefix("internal/ui/mounts/") {
+        return mounts::preflight(request, target).await;
+    }
+    match route::split(path) {
+        ("mounts", "") => Ok(envelope::mirrored(&mounts::list(request).await?)),
+        ("mounts", rest) => mounts::serve(request, rest).await,
+        ("internal", "ui/mounts") => mounts::overview(request).await,
+        ("capabilities-self", "") => capabilities::serve(request).await,
+        (endpoint, _) => Err(unsupported::sys(endpoint)),
     }
 }
 

@@ -50,7 +50,9 @@ impl<'a> Route<'a> {
                 Self::Status(endpoint)
             }
             ("sys", _) => Self::Sys(rest),
-            ("cubbyhole" | "identity", _) => Self::Unknown { mount, rest },
+            ("cubbyhole" | "identity", _) | (_, "detailed-metadata") => {
+                Self::Unknown { mount, rest }
+            }
             (_, "data" | "metadata" | "subkeys" | "delete" | "undelete" | "destroy") => {
                 Self::Kv { mount, endpoint, key }
             }
