@@ -69,9 +69,10 @@ async fn reads(
 ) -> Result<(), Failure> {
     // Also include the calls that give the value to a service, because a service can print the
     // value and not every file open is recorded.
-    const READ_CALLS: [&str; 6] = [
+    const READ_CALLS: [&str; 7] = [
         "Secrets/Read",
         "Secrets/Copy",
+        "Kv/Get",
         "Configs/Inspect",
         "open",
         "Services/CreateService",

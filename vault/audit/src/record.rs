@@ -139,7 +139,7 @@ impl Record {
         let gives_keys =
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
         let is_read = || {
-            matches!(call, Some(Call::SecretsRead | Call::AccessLogout))
+            matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
                 || call.map(Call::who) == Some(CallRule::Login)
                 || matches!(
                     call,

@@ -22,6 +22,7 @@ pub mod feature;
 pub mod health;
 pub mod id;
 pub mod keys;
+pub mod kv;
 pub mod labels;
 pub mod limits;
 pub mod name;

@@ -5,6 +5,7 @@ pub mod canary;
 pub mod class;
 pub mod driver;
 pub mod fields;
+pub mod lifecycle;
 pub mod rollout;
 pub mod trash;
 
@@ -72,8 +73,8 @@ pub struct Version {
     pub form: Form,
 }
 
-/// The user-configurable number of versions to keep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The user-configurable number of versions to keep. By default it is unset, which is stored as 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VersionLimit(u8);
 
 /// An error for a version limit that is out of range.
@@ -84,6 +85,8 @@ pub struct VersionLimitError(u32);
 impl VersionLimit {
     /// The highest allowed limit.
     pub(crate) const MAX: Self = Self(100);
+    /// The limit for a path that has none set. It is the same as in Vault.
+    pub(crate) const OF_PATHS: Self = Self(10);
 
     /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
@@ -94,13 +97,17 @@ impl VersionLimit {
 
     /// Returns the number of versions to keep.
     pub fn versions(self) -> u32 {
-        self.0.into()
+        if self.0 == 0 { VERSIONS_KEPT_DEFAULT } else { self.setting() }
     }
-}
 
-impl Default for VersionLimit {
-    fn default() -> Self {
-        Self::parse(VERSIONS_KEPT_DEFAULT).unwrap_or(Self::MAX)
+    /// Like `parse`, but 0 means that no limit is set.
+    pub fn from_setting(versions: u32) -> Result<Self, VersionLimitError> {
+        if versions == 0 { Ok(Self::default()) } else { Self::parse(versions) }
+    }
+
+    /// Returns the limit that was set, or 0 if none was.
+    pub fn setting(self) -> u32 {
+        self.0.into()
     }
 }
 
@@ -111,15 +118,13 @@ pub struct Versioned {
     pub meta: Meta,
     pub name: SecretName,
     pub labels: Labels,
-    /// The retained versions, ordered by number. There is always at least one.
+    /// The retained versions, ordered by number. A secret that is not granted may have none.
     pub versions: Versions,
     /// The version labels, such as `current` and `previous`. These are unrelated to the object's
-    /// key-value `labels`. `current` is always present, and every version label points to a
-    /// retained version.
+    /// key-value `labels`. Every version label points to a retained version, except that `current`
+    /// may point to a destroyed one, and is absent until a version is first activated.
     pub tags: Tags,
-    /// The history of label moves, which records the log index at which a label stopped pointing to
-    /// a version.
-    pub moves: Moves,
+
     /// The next version number, which is higher than any used before.
     pub next: u32,
     pub limit: VersionLimit,
@@ -133,15 +138,20 @@ impl Versioned {
     /// Creates an object whose first version is current.
     pub fn first(id: ObjectId, meta: Meta, name: SecretName, sealed: Sealed, form: Form) -> Self {
         let first = Version { number: 1, created_at: meta.created_at, sealed, form };
+        let tags = Tags::from_iter([(VersionLabel::current(), 1)]);
+        Self { versions: first.into(), tags, next: 2, ..Self::empty(id, meta, name) }
+    }
+
+    /// Creates an object without versions.
+    pub(crate) fn empty(id: ObjectId, meta: Meta, name: SecretName) -> Self {
         Self {
             id,
             meta,
             name,
             labels: Labels::default(),
-            versions: first.into(),
-            tags: Tags::from_iter([(VersionLabel::current(), 1)]),
-            moves: Moves::default(),
-            next: 2,
+            versions: Versions::from_iter([]),
+            tags: Tags::default(),
+            next: 1,
             limit: VersionLimit::default(),
             is_template: false,
             canary: 0,
@@ -191,7 +201,11 @@ impl Versioned {
         self.canary = 0;
         let before = self.current();
         if before != number {
-            self.tags.insert(VersionLabel::previous(), before);
+            if self.version(before).is_some() {
+                self.tags.insert(VersionLabel::previous(), before);
+            } else if self.tags.get(&VersionLabel::previous()) == Some(number) {
+                self.tags.remove(&VersionLabel::previous());
+            }
             self.tags.insert(VersionLabel::current(), number);
         }
         if self.tags.get(&VersionLabel::pending()) == Some(number) {
@@ -201,6 +215,7 @@ impl Versioned {
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
     pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
+        let mut moves = self.versions.moves().clone();
         // Canary tasks were reading the pending version instead of `current`. If the canary was
         // abandoned, record this as if the `current` label had been moved away from the pending
         // version.
@@ -208,26 +223,32 @@ impl Versioned {
             ![self.canary_version(), Some(self.current())].contains(&Some(*number))
         });
         if let Some(number) = canary_version {
-            self.moves.insert(Move { label: VersionLabel::current(), number, index });
+            moves.insert(Move { label: VersionLabel::current(), number, index });
         }
         let gone =
             before.tags.iter().filter(|(label, number)| self.tags.get(label) != Some(*number));
         for (label, number) in gone {
-            self.moves.insert(Move { label: label.clone(), number, index });
+            moves.insert(Move { label: label.clone(), number, index });
         }
-        let Self { moves, versions, .. } = self;
-        moves.retain(|one| versions.iter().any(|version| version.number == one.number));
+        moves.retain(|one| self.version(one.number).is_some());
+        self.versions.set_moves(moves);
     }
 
-    /// Removes a version and its labels.
+    /// Removes a version and its labels, other than `current`, and records that it existed.
     pub(crate) fn destroy(&mut self, number: u32) {
+        let Some(created_at) = self.version(number).map(|version| version.created_at) else {
+            return;
+        };
+        let current = self.current();
+        self.change_lifecycle(|lifecycle| lifecycle.destroyed.insert(number, created_at));
         self.versions.retain(|version| version.number != number);
         self.tags.retain(|at| at != number);
+        self.tags.insert(VersionLabel::current(), current);
     }
 
     /// Returns whether the number of versions exceeds the limit.
-    pub(crate) fn is_past_limit(&self) -> bool {
-        self.surplus(self.limit) > 0
+    pub(crate) fn is_past(&self, limit: VersionLimit) -> bool {
+        self.surplus(limit) > 0
     }
 
     fn surplus(&self, limit: VersionLimit) -> usize {
@@ -250,7 +271,8 @@ impl Versioned {
     pub fn memory_bytes(&self) -> u64 {
         let versions =
             self.versions.iter().map(|version| version_bytes(&version.sealed, &version.form));
-        versions.fold(object_bytes(&self.labels), u64::saturating_add)
+        let lifecycle = self.versions.lifecycle().map(lifecycle::Lifecycle::memory_bytes);
+        versions.chain(lifecycle).fold(object_bytes(&self.labels), u64::saturating_add)
     }
 }
 

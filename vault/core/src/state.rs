@@ -23,6 +23,7 @@ use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::settings::SettingsChange;
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::keys::seal::{Epoch, KeyDigest};
+use crate::kv::{Mount, MountName};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
 use crate::node::Node;
 #[cfg(debug_assertions)]
@@ -55,6 +56,7 @@ mod effects;
 mod held;
 mod holdings;
 mod issued;
+mod kv;
 mod lock;
 mod members;
 mod needs;
@@ -134,6 +136,8 @@ pub struct State {
     /// The identity or group that started each running canary. Canaries started by root have no
     /// entry.
     canary_authors: OrdMap<ObjectId, SubjectName>,
+    /// The mounts that have settings.
+    mounts: OrdMap<MountName, Mount>,
     services: Table<Service>,
     /// An index from each secret or config to the services whose current spec refers to it.
     granted: OrdSet<(ObjectId, ServiceId)>,
@@ -168,6 +172,7 @@ impl Default for State {
             drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
             canary_authors: OrdMap::new(),
+            mounts: OrdMap::new(),
             services: Table::default(),
             granted: OrdSet::new(),
             tasks: Tasks::default(),

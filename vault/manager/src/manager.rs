@@ -16,6 +16,7 @@ mod growth;
 mod https;
 pub mod init;
 mod issuer_keys;
+mod kv;
 mod logins;
 pub mod manager_poll;
 pub mod membership_view;
@@ -99,6 +100,7 @@ pub use files::Files;
 pub use https::HttpsError;
 pub use init::{ClusterInitError, ClusterInitOptions, DRAFT, init_cluster, remove_draft};
 pub use issuer_keys::FetchError;
+pub use kv::{KvChange, KvWrite};
 pub use logins::{JwtLoginError, SetIssuerError};
 pub use peer_key::PeerKeyError;
 pub use peer_probe::Probes;
@@ -235,6 +237,7 @@ pub struct Manager {
     under_way: InFlightGrowth,
     turns: QueueSlots,
     first_reads: reads::FirstReads,
+    key_queues: kv::KeyQueues,
     meters: Arc<Meters>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
@@ -320,6 +323,7 @@ impl Manager {
             under_way: InFlightGrowth::default(),
             turns: QueueSlots::default(),
             first_reads: reads::FirstReads::default(),
+            key_queues: kv::KeyQueues::default(),
             meters,
             sessions: Sessions::default(),
             renewals: Mutex::default(),

@@ -8,6 +8,7 @@ mod backup;
 mod command;
 mod common;
 pub(crate) mod delivery;
+mod kv;
 mod new_value;
 mod node;
 mod object;

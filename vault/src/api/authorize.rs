@@ -44,7 +44,9 @@ fn terms(call: Call) -> CallLimits {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditQuery => AUDIT_CALL_KIB,
-        Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
+        Call::MountsList | Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => {
+            PAGE_BYTES_MAX >> 10
+        }
         _ => CALL_KIB,
     };
     let longest = match call {
@@ -193,7 +195,8 @@ impl GateLayer {
                 // Defer the denial until the handler has recorded the requested secrets for the
                 // audit.
                 Some(status)
-                    if call == Call::SecretsRead && status.code() == Code::PermissionDenied =>
+                    if matches!(call, Call::SecretsRead | Call::KvGet)
+                        && status.code() == Code::PermissionDenied =>
                 {
                     head.extensions.insert(Denied(status));
                 }
@@ -336,7 +339,7 @@ async fn with_deadline<E>(
 /// longer.
 fn is_one_change(path: &str) -> bool {
     let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
-    matches!(service, Some(("Secrets" | "Configs" | "Services" | "Nodes" | "Sessions", _)))
+    matches!(service, Some(("Secrets" | "Kv" | "Mounts" | "Configs" | "Services" | "Nodes" | "Sessions", _)))
 }
 
 /// Determines the kind of caller. A local peer has already passed the socket's permission check.

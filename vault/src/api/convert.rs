@@ -21,6 +21,7 @@ use coffer_core::state::{Holder, Holding, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
+use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_raft::RaftStatus;
 use prost::Message;
@@ -194,7 +195,7 @@ pub(super) fn value_spec(spec: v1::ValueSpec) -> Result<(SecretName, Labels), Re
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
-pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::Value {
+pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versioned) -> v1::Value {
     let holder = |holder: Holder| v1::Holder {
         version: holder.version,
         service: state.holder_name(holder.service),
@@ -231,7 +232,7 @@ pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::V
             driver_refresh: driver.map_or(0, |driver| driver.refresh_secs),
         }),
         current: object.current(),
-        version_limit: object.limit.versions(),
+        version_limit: state.version_limit(class, object).versions(),
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
         ..v1::Value::default()
     }
@@ -261,9 +262,12 @@ pub(super) fn value_with_versions(
     // leaks information.
     let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
+    let (statuses, now) = (state.version_statuses(object), clock::now().max(state.clock()));
     let labels = |number| {
+        let status = statuses.iter().find(|one| one.number == number);
+        let deleted = status.filter(|one| !one.is_readable(now)).map(|_| "(deleted)".to_owned());
         let canary = Some(format!("canary={}", object.canary)).filter(|_| tried == Some(number));
-        object.labels_of(number).map(VersionLabel::to_string).chain(canary).collect()
+        object.labels_of(number).map(VersionLabel::to_string).chain(canary).chain(deleted).collect()
     };
     let version = |version: &Version| v1::Version {
         number: version.number,
@@ -278,7 +282,7 @@ pub(super) fn value_with_versions(
     };
     v1::Value {
         versions: object.versions.iter().map(version).collect(),
-        ..value(state, rights, object)
+        ..value(state, rights, class, object)
     }
 }
 

@@ -9,7 +9,7 @@ use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
-    events_server, nodes_server, policy_server, public_server, requests_server, roots_server,
+    events_server, kv_server, mounts_server, nodes_server, policy_server, public_server, requests_server, roots_server,
     secrets_server, services_server, sessions_server, swarm_server, tokens_server,
 };
 use tonic::body::Body;
@@ -43,6 +43,8 @@ impl Service<Request<Body>> for Dispatch {
         }
         match request.uri().path().split('/').nth(1).unwrap_or_default() {
             secrets_server::SERVICE_NAME => answer!(secrets_server::SecretsServer),
+            kv_server::SERVICE_NAME => answer!(kv_server::KvServer),
+            mounts_server::SERVICE_NAME => answer!(mounts_server::MountsServer),
             configs_server::SERVICE_NAME => answer!(configs_server::ConfigsServer),
             services_server::SERVICE_NAME => answer!(services_server::ServicesServer),
             nodes_server::SERVICE_NAME => answer!(nodes_server::NodesServer),

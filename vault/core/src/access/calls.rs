@@ -185,6 +185,17 @@ calls! {
     AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
     PublicHealth = 560, "/coffer.v1.Public/Health", CallRule::Login;
     PublicDownload = 561, "/coffer.v1.Public/Download", CallRule::Login;
+    KvGet = 500, "/coffer.v1.Kv/Get", CallRule::Right(Read, Secret);
+    KvPut = 501, "/coffer.v1.Kv/Put", CallRule::Right(Write, Secret);
+    KvMark = 502, "/coffer.v1.Kv/Mark", CallRule::Right(Remove, Secret);
+    KvInspect = 503, "/coffer.v1.Kv/Inspect", CallRule::Right(See, Secret);
+    KvConfigure = 504, "/coffer.v1.Kv/Configure", CallRule::Right(Write, Secret);
+    KvRemove = 505, "/coffer.v1.Kv/Remove", CallRule::Right(Remove, Secret);
+    KvList = 506, "/coffer.v1.Kv/List", CallRule::Right(See, Secret);
+    MountsList = 507, "/coffer.v1.Mounts/List", CallRule::Right(See, Secret);
+    MountsInspect = 508, "/coffer.v1.Mounts/Inspect", CallRule::Right(See, Secret);
+    MountsConfigure = 509, "/coffer.v1.Mounts/Configure", CallRule::Right(Write, Secret);
+    MountsRemove = 510, "/coffer.v1.Mounts/Remove", CallRule::Right(Remove, Secret);
     ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
     ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
     ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);

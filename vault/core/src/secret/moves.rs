@@ -22,6 +22,8 @@ pub struct Moves(
 );
 
 impl Moves {
+    pub(super) const NONE: Self = Self(None);
+
     /// Returns all moves, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Move> {
         self.0.iter().flat_map(|moves| moves.iter())

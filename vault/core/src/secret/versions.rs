@@ -1,9 +1,12 @@
-//! The retained versions of an object. Most objects have a single version, which is stored inline.
+//! The retained versions of an object, and their history. Most objects have a single version and no
+//! history, which is stored inline.
 
 use std::ops::{Deref, DerefMut};
 use std::slice;
+use std::sync::Arc;
 
-use super::Version;
+use super::lifecycle::Lifecycle;
+use super::{Moves, Version};
 
 /// A list of versions in insertion order. Dereferences to a slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,20 +15,69 @@ pub struct Versions(Repr);
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Repr {
     One(Version),
-    /// Zero versions, or more than one.
-    Several(Box<[Version]>),
+    /// Any case other than one version without a history.
+    Several(Box<[Version]>, History),
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct History {
+    moves: Moves,
+    lifecycle: Option<Arc<Lifecycle>>,
+}
+
+static NO_HISTORY: History = History { moves: Moves::NONE, lifecycle: None };
+
 impl Versions {
+    fn new(mut versions: impl Iterator<Item = Version>, history: History) -> Self {
+        match (versions.next(), versions.next()) {
+            (Some(only), None) if history == NO_HISTORY => Self::from(only),
+            (first, second) => {
+                let start = first.into_iter().chain(second);
+                Self(Repr::Several(start.chain(versions).collect(), history))
+            }
+        }
+    }
+
     /// Appends a version.
     pub fn push(&mut self, version: Version) {
-        *self = self.iter().cloned().chain([version]).collect();
+        *self = Self::new(self.iter().cloned().chain([version]), self.history().clone());
     }
 
     /// Keeps only the versions that match `is_kept`.
     pub fn retain(&mut self, is_kept: impl Fn(&Version) -> bool) {
         if !self.iter().all(&is_kept) {
-            *self = self.iter().filter(|version| is_kept(version)).cloned().collect();
+            let kept = self.iter().filter(|version| is_kept(version)).cloned();
+            *self = Self::new(kept, self.history().clone());
+        }
+    }
+
+    /// Returns the log indexes at which labels stopped pointing to these versions.
+    pub fn moves(&self) -> &Moves {
+        &self.history().moves
+    }
+
+    pub fn set_moves(&mut self, moves: Moves) {
+        self.set_history(History { moves, ..self.history().clone() });
+    }
+
+    /// Returns the write rules and the deleted and destroyed versions, if there are any.
+    pub fn lifecycle(&self) -> Option<&Lifecycle> {
+        self.history().lifecycle.as_deref()
+    }
+
+    pub fn set_lifecycle(&mut self, lifecycle: Lifecycle) {
+        let lifecycle = (lifecycle != Lifecycle::default()).then(|| Arc::new(lifecycle));
+        self.set_history(History { lifecycle, ..self.history().clone() });
+    }
+
+    fn history(&self) -> &History {
+        if let Repr::Several(_, history) = &self.0 { history } else { &NO_HISTORY }
+    }
+
+    fn set_history(&mut self, history: History) {
+        match &mut self.0 {
+            Repr::Several(versions, own) if versions.len() != 1 => *own = history,
+            Repr::One(_) | Repr::Several(..) => *self = Self::new(self.iter().cloned(), history),
         }
     }
 }
@@ -36,7 +88,7 @@ impl Deref for Versions {
     fn deref(&self) -> &[Version] {
         match &self.0 {
             Repr::One(version) => slice::from_ref(version),
-            Repr::Several(versions) => versions,
+            Repr::Several(versions, _) => versions,
         }
     }
 }
@@ -45,7 +97,7 @@ impl DerefMut for Versions {
     fn deref_mut(&mut self) -> &mut [Version] {
         match &mut self.0 {
             Repr::One(version) => slice::from_mut(version),
-            Repr::Several(versions) => versions,
+            Repr::Several(versions, _) => versions,
         }
     }
 }
@@ -67,14 +119,7 @@ impl From<Version> for Versions {
 
 impl FromIterator<Version> for Versions {
     fn from_iter<I: IntoIterator<Item = Version>>(versions: I) -> Self {
-        let mut versions = versions.into_iter();
-        match (versions.next(), versions.next()) {
-            (Some(only), None) => Self::from(only),
-            (first, second) => {
-                let start = first.into_iter().chain(second);
-                Self(Repr::Several(start.chain(versions).collect()))
-            }
-        }
+        Self::new(versions.into_iter(), History::default())
     }
 }
 

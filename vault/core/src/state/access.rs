@@ -8,6 +8,7 @@ use crate::cluster::ApiRoot;
 use crate::id::ObjectId;
 use crate::secret::{Class, VersionRef};
 use crate::state::command::{Outcome, Refusal};
+use crate::time::Timestamp;
 
 impl State {
     /// Returns the identities and their role bindings.
@@ -43,16 +44,19 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Applies a command that reads secret values. This only checks that the requested versions
-    /// exist. The state does not change, because the command's only purpose is to record the read
-    /// in the log.
-    pub(super) fn read_values(&self, versions: &[(ObjectId, u32)]) -> Result<Outcome, Refusal> {
+    /// Checks that these versions of secrets exist and are not deleted.
+    pub fn require_readable(
+        &self,
+        versions: &[(ObjectId, u32)],
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
         for (id, number) in versions {
             let secret = self.secrets().get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;
             if secret.version(*number).is_none() {
                 return Err(no_version(Class::Secret, secret, &VersionRef::Number(*number)));
             }
+            self.refuse_deleted(secret, *number, now)?;
         }
-        Ok(Outcome::Done)
+        Ok(())
     }
 }

@@ -36,10 +36,14 @@ impl State {
             SecretAction::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
             SecretAction::Activate(class, targets) => self.activate_versions(stamp, class, targets),
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
+            SecretAction::Kv(action) => self.act_on_kv(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
             SecretAction::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),
             SecretAction::Update(class, update) => self.update_secret(stamp, class, update),
-            SecretAction::Read(versions) => self.read_values(&versions),
+            // This changes nothing. Its purpose is to record the read in the log.
+            SecretAction::Read(versions) => {
+                self.require_readable(&versions, stamp.at).map(|()| Outcome::Done)
+            }
         }
     }
 

@@ -43,6 +43,9 @@ impl State {
     /// Rejects a certificate whose secrets were removed after they were looked up.
     pub(super) fn require_api_secrets(&self, certificate: ApiCertificate) -> Result<(), Refusal> {
         let mut ids = certificate.secrets().into_iter().flatten();
-        ids.try_for_each(|id| self.values(Class::Secret).get(id).map(drop))
+        ids.try_for_each(|id| {
+            let secret = self.values(Class::Secret).get(id)?;
+            self.refuse_deleted(secret, secret.current(), self.clock)
+        })
     }
 }

@@ -8,6 +8,7 @@ use super::State;
 use crate::access::PolicyChange;
 use crate::acme::{AcmeAction, ClientStep};
 use crate::id::ObjectId;
+use crate::kv::KvAction;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
 
@@ -31,7 +32,16 @@ impl State {
             Action::Secret(SecretAction::Create(_, objects)) => {
                 objects.len().saturating_add(bytes())
             }
-            Action::Secret(SecretAction::Rotate(..)) => of_values().saturating_add(bytes()),
+            Action::Secret(SecretAction::Kv(KvAction::Mark(_, _, numbers))) => {
+                of_values().saturating_mul(numbers.len())
+            }
+            // Labels are written to the log in full, even if they add no memory.
+            Action::Secret(SecretAction::Kv(KvAction::Configure(_, _, Some(labels)))) => {
+                usize::try_from(labels.memory_bytes() / BYTES_PER_UNIT).unwrap_or(usize::MAX)
+            }
+            Action::Secret(SecretAction::Rotate(..) | SecretAction::Kv(_)) => {
+                of_values().saturating_add(bytes())
+            }
             Action::Secret(
                 SecretAction::Activate(..)
                 | SecretAction::Rollback(..)

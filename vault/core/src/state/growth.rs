@@ -96,6 +96,7 @@ impl State {
                 let object = self.of_class(*class).get(update.id);
                 relabelled(update.labels.as_ref(), object.map(|object| &object.labels))
             }
+            Action::Secret(SecretAction::Kv(action)) => memory(self.growth_of_kv(action)),
             Action::Node(NodeAction::Update(update)) => {
                 let node = self.node(update.id);
                 relabelled(update.labels.as_ref(), node.map(|node| &node.labels))

@@ -285,19 +285,21 @@ impl State {
     /// services or held by tasks. Versions that tasks may have received but not yet reported are
     /// also kept, but only up to `VersionLimit::MAX`, so that an unresponsive node cannot exhaust
     /// memory.
-    pub(super) fn drop_old(&self, object: &mut Versioned) {
-        if !object.is_past_limit() {
-            return;
+    pub(super) fn drop_old(&self, class: Class, object: &mut Versioned) {
+        let limit = self.version_limit(class, object);
+        if !object.is_past(limit) {
+            return object.prune_lifecycle(limit);
         }
         let mut needed = self.pins(object);
         needed.extend(self.holders(object.id).map(|holder| holder.version));
         needed.extend(self.consumed_versions(object.id));
         let versions_in_transit = self.versions_in_transit(object);
-        let limit = object.limit;
+
         object.drop_old(limit, |number| {
             needed.contains(&number) || versions_in_transit.contains(&number)
         });
         object.drop_old(VersionLimit::MAX, |number| needed.contains(&number));
+        object.prune_lifecycle(limit);
     }
 
     /// Returns the versions that tasks may have received but not yet reported.
@@ -338,7 +340,7 @@ impl State {
             let grants = grants.filter(|grant| grant.object == object.id);
             grants.map(|grant| grant.version.clone()).collect()
         });
-        object.moves.iter().filter(move |one| {
+        object.versions.moves().iter().filter(move |one| {
             let is_it = |version: &VersionRef| *version == VersionRef::Label(one.label.clone());
             followed.as_ref().is_none_or(|followed| followed.iter().any(is_it))
         })

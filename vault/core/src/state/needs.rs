@@ -58,11 +58,9 @@ impl State {
                 named.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
             }
             SecretAction::Update(class, update) => {
-                let asks_otherwise = update.labels.is_some() && self.driver(update.id).is_some();
-                let own = self.need_on_value(Verb::Write, *class, update.id);
-                let own = own.into_iter().chain(self.need_for_api_secret(update.id));
-                own.chain(asks_otherwise.then(RequiredRight::to_ask_drivers)).collect()
+                self.needs_to_update(*class, update.id, update.labels.is_some())
             }
+            SecretAction::Kv(action) => self.needs_of_kv(action),
             SecretAction::Rotate(class, all) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.id))
             }
@@ -91,6 +89,19 @@ impl State {
             }
             SecretAction::EndCanary(_) => on_cluster(),
         }
+    }
+
+    /// Returns the rights required to change an object's settings or labels.
+    pub(super) fn needs_to_update(
+        &self,
+        class: Class,
+        id: ObjectId,
+        sets_labels: bool,
+    ) -> Vec<RequiredRight> {
+        let changes_request = sets_labels && self.driver(id).is_some();
+        let own = self.need_on_value(Verb::Write, class, id);
+        let own = own.into_iter().chain(self.need_for_api_secret(id));
+        own.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
     }
 
     fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
@@ -129,7 +140,7 @@ impl State {
     /// extra rights: a template can read a task's environment and secrets, and can leak them by
     /// failing conditionally. It therefore requires the same rights as changing the command of
     /// every service that uses the template.
-    fn needs_to_switch(
+    pub(super) fn needs_to_switch(
         &self,
         class: Class,
         ids: impl Iterator<Item = ObjectId>,

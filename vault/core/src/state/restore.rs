@@ -12,6 +12,7 @@ use crate::cluster::join_token::Token;
 use crate::cluster::pending_actions::PendingActions;
 use crate::id::{NodeId, ObjectId};
 use crate::keys::seal::{Epoch, KeyDigest};
+use crate::kv::{Mount, MountName};
 use crate::node::Node;
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::driver::Driver;
@@ -96,6 +97,11 @@ impl StateBuilder {
     /// Restores a node's report of the containers and systemd units that use its volumes.
     pub fn volume_report(&mut self, node: NodeId, report: VolumeReport) {
         self.0.volume_reports.set(node, report);
+    }
+
+    /// Restores a mount's settings.
+    pub fn mount(&mut self, name: MountName, mount: Mount) {
+        self.0.mounts.insert(name, mount);
     }
 
     /// Restores a node.

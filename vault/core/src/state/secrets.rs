@@ -9,6 +9,7 @@ use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
+use crate::kv::invalid;
 use crate::limits::VERSION_LABELS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
@@ -158,7 +159,8 @@ impl State {
         for NewObject { id, name, labels, limit, is_template, driver, sealed, form } in objects {
             self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
             stamp.event(class.into(), EventAction::Create, id, name.shared());
-            let object = Versioned::first(id, stamp.meta(), name, sealed, form);
+            let mut object = Versioned::first(id, stamp.meta(), name, sealed, form);
+            self.schedule_deletion(class, &mut object, 1);
             self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
@@ -213,6 +215,9 @@ impl State {
                 Some(_) | None if version.number != object.next => {
                     return Err(Refusal::NumberTaken);
                 }
+                None if self.write_rules(class, object).cas_required => {
+                    return Err(invalid(format!("secret '{}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'", object.name)).into());
+                }
                 Some(_) | None => {}
             }
             changed.push(self.with_version(stamp, class, object, version)?);
@@ -222,7 +227,7 @@ impl State {
     }
 
     /// Returns a copy of the object with the new version added.
-    fn with_version(
+    pub(super) fn with_version(
         &self,
         stamp: &Stamp,
         class: Class,
@@ -234,6 +239,7 @@ impl State {
         let mut object = before.clone();
         object.versions.push(Version { number, created_at: stamp.at, sealed, form });
         object.next = number.saturating_add(1);
+        self.schedule_deletion(class, &mut object, number);
         if activate {
             object.activate(number);
         } else {
@@ -249,7 +255,7 @@ impl State {
         }
         self.protect_grants(class, before, &object)?;
         object.record_moves(before, stamp.index);
-        self.drop_old(&mut object);
+        self.drop_old(class, &mut object);
         Ok(object)
     }
 
@@ -274,6 +280,7 @@ impl State {
             let mut object = Versioned::clone(values.get(id)?);
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
+            self.refuse_deleted(&object, number, stamp.at)?;
             object.activate(number);
             self.protect_grants(class, values.get(id)?, &object)?;
             changed.push(object);
@@ -294,6 +301,9 @@ impl State {
         for id in ids {
             let mut object = Versioned::clone(values.get(id)?);
             let step = self.plan_rollback(class, &object)?;
+            if !step.was_canary {
+                self.refuse_deleted(&object, step.to, stamp.at)?;
+            }
             object.activate(step.to);
             self.protect_grants(class, values.get(id)?, &object)?;
             #[cfg(debug_assertions)]
@@ -354,14 +364,14 @@ impl State {
         }
         if let Some(limit) = update.limit {
             object.limit = limit;
-            self.drop_old(&mut object);
+            self.drop_old(class, &mut object);
         }
         self.put(stamp, class, vec![object]);
         Ok(Outcome::Done)
     }
 
     /// Stores changed objects, replacing their old records.
-    fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
+    pub(super) fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
         self.put_with(stamp, class, changed, &CanaryResult::Aborted);
     }
 

@@ -170,6 +170,7 @@ impl State {
             let version = object.resolve(&grant.version);
             let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
             require_servable(grant, object)?;
+            self.refuse_deleted(object, version.number, self.clock)?;
             numbers.insert(at, version.number);
         }
         if spec.task.follow != Follow::Pinned {

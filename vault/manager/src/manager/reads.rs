@@ -56,8 +56,9 @@ impl Manager {
     ) -> Result<u64, CallError> {
         let (actor, now) = (context.actor.clone().unwrap_or(Actor::CLUSTER), self.now());
         let key = ReadKey::new(&actor, rights.identity().map(|one| one.id), versions.clone());
+        let readable = state.require_readable(&versions, now);
         let (count, action) = (versions.len(), Action::Secret(SecretAction::Read(versions)));
-        state.judge(rights, &action, now)?;
+        state.judge(rights, &action, now).and(readable)?;
         let attribute = || {
             let needs = state.needs(&action, now);
             let binding = needs.first().and_then(|need| rights.binding_for(need));

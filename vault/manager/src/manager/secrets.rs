@@ -55,7 +55,7 @@ pub struct NextVersion {
 
 /// Rejects a template that does not parse, since no task could start with it. Values from every
 /// source pass through this check.
-fn check_template(is_template: bool, value: &Plaintext) -> Result<(), TemplateError> {
+pub(super) fn check_template(is_template: bool, value: &Plaintext) -> Result<(), TemplateError> {
     if is_template { Template::parse(value.expose()).map(drop) } else { Ok(()) }
 }
 

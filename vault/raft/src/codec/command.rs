@@ -30,7 +30,7 @@ use super::new_value::{new_object_from, new_object_to, new_version_from, new_ver
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
-    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
+    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
     level_to, needed, root, seat, service, token, trash, workload,
 };
 
@@ -144,6 +144,7 @@ fn secret_action_to(action: &SecretAction) -> Stored {
         }),
         SecretAction::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
         SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
+        SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
         SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
         SecretAction::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
         SecretAction::Update(class, update) => Stored::Update(update_to(*class, update)),
@@ -328,6 +329,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         )),
         Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
         Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
+        Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::action_from(action)?)),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,
         Stored::EndCanary(end) => {

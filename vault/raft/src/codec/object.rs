@@ -31,7 +31,7 @@ use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
-    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, level_from,
+    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
     level_to, needed, root, token, trash, workload,
 };
 
@@ -79,6 +79,7 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let all = identity.chain(issued).chain(revoked).chain(values).chain(services);
     let all = all.chain(workload::parts_of(state.workload()).map(Record::Workload));
     let all = all.chain(acme::parts_of(state.acme()).map(Record::Acme));
+    let all = all.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
     all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
@@ -154,6 +155,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         }
         Record::Workload(part) => workload::restore(part, state.workload())?,
         Record::Acme(part) => acme::restore(part, state.acme())?,
+        Record::Mount(mount) => kv::restore_mount(mount, state)?,
         Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
         Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
         Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
@@ -247,7 +249,7 @@ pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
         fields: version.form.to_stored(),
     });
     let tags = object.tags.iter().map(|(label, number)| (label.to_string(), number));
-    let moves = object.moves.iter().map(|one| stored::Move {
+    let moves = object.versions.moves().iter().map(|one| stored::Move {
         label: one.label.to_string(),
         number: one.number,
         index: one.index,
@@ -260,9 +262,10 @@ pub(super) fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
         versions: versions.collect(),
         tags: tags.collect(),
         next: object.next,
-        limit: object.limit.versions(),
+        limit: object.limit.setting(),
         class: class_to(class),
         moves: moves.collect(),
+        lifecycle: object.versions.lifecycle().map(kv::lifecycle_to),
         is_template: object.is_template,
         canary: object.canary.into(),
     }
@@ -283,20 +286,26 @@ pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecErr
         let stored::Move { label, number, index } = one;
         Ok(Move { label: VersionLabel::parse(&label)?, number, index })
     });
-    let object = Versioned {
+    let mut object = Versioned {
         id: ObjectId::parse(&value.id)?,
         meta: meta_from(value.meta)?,
         name: SecretName::parse(&value.name)?,
         labels: Labels::parse(value.labels)?,
         versions: versions.collect::<Result<_, CodecError>>()?,
         tags: tags.collect::<Result<_, CodecError>>()?,
-        moves: moves.collect::<Result<_, CodecError>>()?,
+
         next: value.next,
-        limit: VersionLimit::parse(value.limit)?,
+        limit: VersionLimit::from_setting(value.limit)?,
         is_template: value.is_template,
         canary: super::common::canary_from(value.canary)?,
     };
-    if object.current_version().is_none() {
+    object.versions.set_moves(moves.collect::<Result<_, CodecError>>()?);
+    object.versions.set_lifecycle(value.lifecycle.map(kv::lifecycle_from).unwrap_or_default());
+    let current = object.current();
+    if current > 0
+        && object.version(current).is_none()
+        && !object.lifecycle().destroyed.contains_key(&current)
+    {
         return Err(CodecError::Missing { field: "current version" });
     }
     Ok(object)

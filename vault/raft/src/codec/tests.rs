@@ -6,6 +6,7 @@ mod bounds;
 mod caller;
 mod cluster;
 mod delivery;
+mod kv;
 mod nodes;
 mod root;
 mod services;

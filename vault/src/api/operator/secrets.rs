@@ -72,10 +72,7 @@ pub(in crate::api) async fn create_secrets(
         let driver = driver_of(&spec)?;
         let (name, labels) = convert::value_spec(spec)?;
         let value = parse_value(class, is_object, value)?;
-        let limit = match version_limit {
-            0 => VersionLimit::default(),
-            versions => VersionLimit::parse(versions)?,
-        };
+        let limit = VersionLimit::from_setting(version_limit)?;
         Ok::<_, RequestError>(NewSecret {
             name,
             labels,
@@ -222,7 +219,7 @@ pub(in crate::api) async fn list_secrets(
     let wanted = objects.filter(|one| filters.admit(one.id, &one.folded(), &one.labels));
     let mut page = convert::Page::of(limit);
     for object in wanted {
-        let mut value = convert::value(&view.state, &rights, object);
+        let mut value = convert::value(&view.state, &rights, class, object);
         if class == Class::Config {
             value.data = convert::data(&manager, &rights, object)?;
             // Let other tasks run between values.

@@ -11,6 +11,7 @@ use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
 use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::keys::seal::{Epoch, Sealed};
 use crate::name::SecretName;
+use crate::kv::KvAction;
 use crate::node::seat::SeatChange;
 use crate::node::{ConfirmedAttributes, KeyPin, Node, NodeStatus, Role, WorkerDescription};
 use crate::secret::canary::Decision;
@@ -63,6 +64,7 @@ pub enum SecretAction {
     EndCanary(Box<Decision>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
+    Kv(KvAction),
     /// Records a read of these secret versions in the log. The caller receives the values once the
     /// entry is applied.
     Read(Vec<(ObjectId, u32)>),
@@ -205,7 +207,9 @@ impl SecretAction {
             Self::Read(versions) => numbers(versions),
             Self::EndCanary(decision) => numbers(&decision.targets),
             Self::DestroyVersion(_, one) => vec![one.number],
-            Self::Create(..)
+            Self::Kv(KvAction::Put(put)) => vec![put.number],
+            Self::Kv(_)
+            | Self::Create(..)
             | Self::Remove(..)
             | Self::Purge(_)
             | Self::Trash(_)
@@ -222,6 +226,7 @@ impl SecretAction {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.id).collect(),
             Self::Activate(_, targets) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
+            Self::Kv(action) => action.objects(),
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),
             Self::Remove(_, id) | Self::Purge(id) | Self::Rename(id, _) => vec![*id],

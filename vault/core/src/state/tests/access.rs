@@ -4,6 +4,7 @@
 mod certificates;
 mod fields;
 mod files;
+mod kv;
 mod logins;
 mod programs;
 mod properties;

@@ -309,7 +309,7 @@ fn pruning_a_version_drops_its_label_history() {
         state.run(number.into(), at(30, rotate(vec![new_version(5, number)])));
     }
     let left = |state: &State| {
-        let moves = state.secrets().get(id(5)).unwrap().moves.clone();
+        let moves = state.secrets().get(id(5)).unwrap().versions.moves().clone();
         moves.iter().map(|one| one.number).collect::<Vec<_>>()
     };
     assert_eq!(left(&state), [1, 2, 1]);

@@ -1,0 +1,158 @@
+//! Applies the key-value actions on single secrets.
+
+mod folders;
+mod mounts;
+mod versions;
+
+use super::event::EventAction;
+use super::{Stamp, State};
+use crate::access::{Kind, RequiredRight, Verb};
+use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
+use crate::labels::Labels;
+use crate::secret::{Class, VersionLabel, Versioned, object_bytes, version_bytes};
+use crate::state::command::{NewVersion, Outcome, Refusal};
+
+impl State {
+    pub(super) fn act_on_kv(
+        &mut self,
+        stamp: &mut Stamp,
+        action: KvAction,
+    ) -> Result<Outcome, Refusal> {
+        match action {
+            KvAction::Put(put) => self.put_version(stamp, *put),
+            KvAction::Mark(key, mark, numbers) => self.mark_versions(stamp, &key, mark, numbers),
+            KvAction::Configure(key, rules, labels) => {
+                self.configure_secret(stamp, &key, rules, labels)
+            }
+            KvAction::Remove(key) => {
+                self.secret_at(stamp, &key)?;
+                self.remove_secret(stamp, Class::Secret, key.id)
+            }
+            KvAction::ConfigureMount(change) => self.configure_mount(stamp, change),
+            KvAction::Unmount(name, ids) => self.unmount(stamp, &name, &ids),
+        }
+    }
+
+    /// Returns the rights that an action requires. They are the same as for the equivalent
+    /// `SecretAction`, but the first one is by name, so that a denial never reads as "not found".
+    pub(super) fn needs_of_kv(&self, action: &KvAction) -> Vec<RequiredRight> {
+        let (verb, key, further) = match action {
+            KvAction::Put(put) => {
+                let ids = [put.key.id].into_iter();
+                (Verb::Write, &put.key, self.needs_to_switch(Class::Secret, ids))
+            }
+            KvAction::Configure(key, _, labels) => {
+                (Verb::Write, key, self.needs_to_update(Class::Secret, key.id, labels.is_some()))
+            }
+            KvAction::Mark(key, ..) | KvAction::Remove(key) => {
+                (Verb::Remove, key, Vec::from_iter(self.need_for_api_secret(key.id)))
+            }
+            KvAction::ConfigureMount(change) => return vec![change.name.right(Verb::Write)],
+            KvAction::Unmount(name, _) => return vec![name.right(Verb::Remove)],
+        };
+        let own = RequiredRight::new(verb, Kind::Secret, key.name.shared());
+        [own]
+            .into_iter()
+            .chain(further.into_iter().filter(|need| need.id != Some(key.id)))
+            .collect()
+    }
+
+    /// Returns the memory that an action adds.
+    pub(super) fn growth_of_kv(&self, action: &KvAction) -> u64 {
+        let (key, bytes) = match action {
+            KvAction::Put(put) => (&put.key, version_bytes(&put.sealed, &put.form)),
+            KvAction::Configure(key, _, labels) => {
+                let old = self.secrets().get(key.id).map_or(0, |one| one.labels.memory_bytes());
+                (key, labels.as_ref().map_or(0, Labels::memory_bytes).saturating_sub(old))
+            }
+            KvAction::Mark(..)
+            | KvAction::Remove(_)
+            | KvAction::ConfigureMount(_)
+            | KvAction::Unmount(..) => return 0,
+        };
+        let record = object_bytes(&Labels::default());
+        if key.seen.is_some() { bytes } else { bytes.saturating_add(record) }
+    }
+
+    /// Returns a copy of the secret that an action was prepared for, or a new secret without
+    /// versions.
+    fn secret_at(&self, stamp: &Stamp, key: &Key) -> Result<Versioned, Refusal> {
+        match (self.secrets().by_name(&key.name.folded()), key.seen) {
+            (Some(one), Some(seen)) if (one.id, one.meta.version_index) == (key.id, seen) => {
+                Ok(Versioned::clone(one))
+            }
+            (None, None) if self.secrets().get(key.id).is_none() => {
+                Ok(Versioned::empty(key.id, stamp.meta(), key.name.clone()))
+            }
+            _ => Err(Refusal::NumberTaken),
+        }
+    }
+
+    fn store(&mut self, stamp: &mut Stamp, key: &Key, secret: Versioned) {
+        if key.seen.is_some() {
+            return self.put(stamp, Class::Secret, vec![secret]);
+        }
+        stamp.event(Class::Secret.into(), EventAction::Create, key.id, key.name.shared());
+        self.secrets.insert(secret);
+    }
+
+    fn put_version(&mut self, stamp: &mut Stamp, put: Put) -> Result<Outcome, Refusal> {
+        let Put { key, number, sealed, form, cas } = put;
+        self.refuse_old_keys([&sealed].into_iter())?;
+        let before = self.secret_at(stamp, &key)?;
+        if number != before.next {
+            return Err(Refusal::NumberTaken);
+        }
+        self.require_replaceable(&before, cas)?;
+        let (id, label, expected) = (key.id, None, None);
+        let version =
+            NewVersion { id, number, sealed, form, activate: true, canary: 0, label, expected };
+        let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
+        // Vault's clients expect a limit of one to leave no old value behind.
+        let previous = secret.tags.get(&VersionLabel::previous());
+        if self.version_limit(Class::Secret, &secret).versions() == 1
+            && previous.is_some_and(|number| !self.followed(&secret).contains(&number))
+        {
+            secret.tags.remove(&VersionLabel::previous());
+            self.drop_old(Class::Secret, &mut secret);
+        }
+
+        self.store(stamp, &key, secret);
+        Ok(Outcome::Rotated(vec![(id, number)]))
+    }
+
+    /// Checks the conditions for a write. Clients look for the words about check-and-set.
+    fn require_replaceable(&self, secret: &Versioned, cas: Option<i64>) -> Result<(), Refusal> {
+        let refusal = match cas {
+            Some(number) if number != i64::from(secret.current()) => {
+                invalid("check-and-set parameter did not match the current version")
+            }
+            None if self.write_rules(Class::Secret, secret).cas_required => {
+                invalid("check-and-set parameter required for this call")
+            }
+            _ if secret.canary > 0 => invalid(format!(
+                "secret '{0}' has a canary in progress. Wait for it, or abort it: coffer secret rollback '{0}'",
+                secret.name
+            )),
+            _ => return Ok(()),
+        };
+        Err(refusal.into())
+    }
+
+    fn configure_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        key: &Key,
+        change: RulesChange,
+        labels: Option<Labels>,
+    ) -> Result<Outcome, Refusal> {
+        let mut secret = self.secret_at(stamp, key)?;
+        let rules = change.apply_to(secret.lifecycle().rules)?;
+        secret.change_lifecycle(|lifecycle| lifecycle.rules = rules);
+        // As in Vault, a lower limit takes effect with the next write.
+        secret.limit = change.limit.unwrap_or(secret.limit);
+        secret.labels = labels.unwrap_or(secret.labels);
+        self.store(stamp, key, secret);
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,99 @@
+//! Lists one level of a folder. The work is proportional to the number of keys returned, because
+//! hidden secrets and the contents of subfolders are never visited.
+
+use std::collections::BTreeSet;
+use std::iter;
+
+use crate::access::{AccessRefusal, Kind, Names, RefusalKind, Rights, Verb};
+use crate::kv::{Folder, KEYS_MAX, MountName};
+use crate::name::Folded;
+use crate::state::State;
+
+impl Folder {
+    fn overlaps(&self, names: &Names) -> bool {
+        match self {
+            Self::Plain => !names.as_str().contains('/'),
+            Self::Paths(prefix) => names.covers(prefix) || names.as_str().starts_with(prefix),
+        }
+    }
+}
+
+impl Rights {
+    /// Checks that the caller may see at least one name in a folder, whether or not it exists.
+    pub fn require_within(&self, folder: &Folder) -> Result<(), AccessRefusal> {
+        if self.visible(Kind::Secret).iter().any(|names| folder.overlaps(names)) {
+            return Ok(());
+        }
+        self.require(&folder.right(Verb::See))
+    }
+}
+
+impl State {
+    /// Returns up to `limit` of a folder's visible keys that sort after `after`. Subfolders end
+    /// with `/`.
+    pub fn keys(&self, rights: &Rights, folder: &Folder, after: &str, limit: usize) -> Vec<String> {
+        let Folder::Paths(prefix) = folder else {
+            let after = Folded::of(after);
+            let names =
+                rights.list(Kind::Secret, self.secrets(), Some(&after)).map(|one| &one.name);
+            let plain = names.take_while(|name| !name.is_path());
+            return plain.take(limit).map(ToString::to_string).collect();
+        };
+        self.path_keys(rights, prefix, after, limit)
+    }
+
+    fn path_keys(&self, rights: &Rights, prefix: &str, after: &str, limit: usize) -> Vec<String> {
+        let mut keys: Vec<String> = Vec::new();
+        // The patterns are sorted and disjoint, so each continues where the last one stopped.
+        for names in rights.visible(Kind::Secret) {
+            if names.is_all() || names.as_str().contains('/') {
+                let after = keys.last().map_or(after, String::as_str).to_owned();
+                let room = limit.saturating_sub(keys.len());
+                keys.extend(self.keys_of(&names, prefix, &after).take(room).map(str::to_owned));
+            }
+        }
+        keys
+    }
+
+    fn keys_of<'a>(
+        &'a self,
+        names: &'a Names,
+        prefix: &'a str,
+        after: &str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        // The last candidate sorts after every plain name and before every path.
+        let first = Folded::of(prefix.max(names.prefix()).max("\0/"));
+        let seek = move |key: &str| {
+            let past_contents = key.ends_with('/').then_some(char::MAX);
+            let position = format!("{prefix}{key}{}", String::from_iter(past_contents));
+            self.secrets().named_from(&first, Some(&Folded::of(&position)))
+        };
+        let mut rest = seek(after);
+        iter::from_fn(move || {
+            let name =
+                rest.next().map(|(name, _)| name.as_str()).filter(|name| names.covers(name))?;
+            let key = name.strip_prefix(prefix)?.split_inclusive('/').next()?;
+            if key.ends_with('/') {
+                rest = seek(key);
+            }
+            Some(key)
+        })
+    }
+
+    /// Returns the existing mounts under which the caller may see secrets.
+    pub fn visible_mounts(&self, rights: &Rights) -> Result<BTreeSet<MountName>, AccessRefusal> {
+        let used = self.path_keys(rights, "", "", KEYS_MAX.saturating_add(1));
+        if used.len() > KEYS_MAX {
+            let text =
+                format!("more than {KEYS_MAX} mounts cannot be listed: use 'coffer secret ls'");
+            return Err(RefusalKind::Full.because(text));
+        }
+        let used = used.iter().filter_map(|key| MountName::parse(key.trim_end_matches('/')).ok());
+        let visible = rights.visible(Kind::Secret);
+        let known = self.mounts.keys().cloned().chain(MountName::built_in()).filter(|name| {
+            let folder = name.folder();
+            visible.iter().any(|names| folder.overlaps(names))
+        });
+        Ok(used.chain(known).collect())
+    }
+}

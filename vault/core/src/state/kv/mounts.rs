@@ -1,0 +1,117 @@
+//! The records of mounts, and how their settings combine with those of a secret.
+
+use crate::access::RefusalKind;
+use crate::id::ObjectId;
+use crate::kv::{Folder, MOUNTS_MAX, Mount, MountChange, MountName, REFRESH_SECS_DEFAULT, invalid};
+use crate::limits::BATCH_MAX;
+use crate::name::Folded;
+use crate::secret::lifecycle::WriteRules;
+use crate::secret::{Class, VersionLimit, Versioned};
+use crate::state::command::{Outcome, Refusal};
+use crate::state::{Stamp, State};
+
+impl State {
+    /// Returns the mounts that have a record.
+    pub fn mounts(&self) -> &imbl::OrdMap<MountName, Mount> {
+        &self.mounts
+    }
+
+    /// Returns whether a mount is built in, or has a record or secrets.
+    pub fn mount_exists(&self, name: &MountName) -> bool {
+        self.is_mount_taken(name) || MountName::built_in().contains(name)
+    }
+
+    fn is_mount_taken(&self, name: &MountName) -> bool {
+        let Folder::Paths(prefix) = name.folder() else { return true };
+        self.mounts.contains_key(name) || self.ids_under(&prefix).next().is_some()
+    }
+
+    fn ids_under(&self, prefix: &str) -> impl Iterator<Item = ObjectId> {
+        let named = self.secrets().named_from(&Folded::of(prefix), None);
+        named.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, one)| one.id)
+    }
+
+    fn mount_of(&self, class: Class, object: &Versioned) -> Option<&Mount> {
+        self.mounts.get(MountName::of(&object.name)).filter(|_| class.is_secret())
+    }
+
+    /// Returns how many versions of an object are kept. As in Vault, this is the larger of its own
+    /// limit and its mount's.
+    pub fn version_limit(&self, class: Class, object: &Versioned) -> VersionLimit {
+        let of_mount = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
+        let limit = object.limit.max(of_mount);
+        if limit.setting() == 0 && object.name.is_path() { VersionLimit::OF_PATHS } else { limit }
+    }
+
+    /// Returns the rules for an object's new versions, including those of its mount.
+    pub fn write_rules(&self, class: Class, object: &Versioned) -> WriteRules {
+        let of_mount = self.mount_of(class, object).map(|mount| mount.rules).unwrap_or_default();
+        object.lifecycle().rules.and(of_mount)
+    }
+
+    /// Returns how often polling clients should read a secret.
+    pub fn refresh_secs(&self, secret: &Versioned) -> u32 {
+        let set = self.mount_of(Class::Secret, secret).map(|mount| mount.refresh_secs);
+        set.filter(|secs| *secs > 0).unwrap_or(REFRESH_SECS_DEFAULT)
+    }
+
+    pub(super) fn configure_mount(
+        &mut self,
+        stamp: &mut Stamp,
+        change: MountChange,
+    ) -> Result<Outcome, Refusal> {
+        let MountChange { name, is_new, description, rules, refresh_secs } = change;
+        stamp.audited = Some((String::new(), format!("mount {}/", name.as_str())));
+        if is_new && self.is_mount_taken(&name) {
+            return Err(invalid(format!("path is already in use at {}/", name.as_str())).into());
+        }
+        if !self.mounts.contains_key(&name) && self.mounts.len() >= MOUNTS_MAX {
+            let text = format!("at most {MOUNTS_MAX} mounts can have settings: remove some first");
+            return Err(RefusalKind::Full.because(text).into());
+        }
+        let old = self.mounts.get(&name).cloned().unwrap_or_default();
+        let mount = Mount {
+            description: description.map_or(old.description, Into::into),
+            limit: rules.limit.unwrap_or(old.limit),
+            rules: rules.apply_to(old.rules)?,
+            refresh_secs: refresh_secs.unwrap_or(old.refresh_secs),
+        };
+        self.mounts.insert(name, mount);
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the secrets that unmounting would remove.
+    pub fn plan_unmount(&self, name: &MountName) -> Result<Vec<ObjectId>, Refusal> {
+        let Folder::Paths(prefix) = name.folder() else {
+            return Err(invalid("cannot unmount \"coffer/\", which holds the plain names").into());
+        };
+        let ids: Vec<_> = self.ids_under(&prefix).take(BATCH_MAX.saturating_add(1)).collect();
+        if ids.len() > BATCH_MAX {
+            let text = format!(
+                "cannot unmount {prefix} while it has more than {BATCH_MAX} secrets: remove some first"
+            );
+            return Err(invalid(text).into());
+        }
+        Ok(ids)
+    }
+
+    pub(super) fn unmount(
+        &mut self,
+        stamp: &mut Stamp,
+        name: &MountName,
+        ids: &[ObjectId],
+    ) -> Result<Outcome, Refusal> {
+        stamp.audited = Some((String::new(), format!("mount {}/", name.as_str())));
+        if self.plan_unmount(name)? != ids {
+            return Err(Refusal::NumberTaken);
+        }
+        // Work on a copy, so that nothing is removed if one secret is in use.
+        let mut next = self.clone();
+        for id in ids {
+            next.remove_secret(stamp, Class::Secret, *id).inspect_err(|_| stamp.events.clear())?;
+        }
+        next.mounts.remove(name);
+        *self = next;
+        Ok(Outcome::Done)
+    }
+}

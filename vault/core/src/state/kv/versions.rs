@@ -1,0 +1,139 @@
+//! Deletes, undeletes and destroys versions, and decides which versions can be read.
+//!
+//! A version that a grant follows is never deleted: deleting it is rejected, its expiry is
+//! suspended, and a deleted version cannot be granted or activated. The code that delivers values
+//! to tasks therefore does not need to know about deletion.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
+use crate::kv::{Key, Mark};
+use crate::secret::lifecycle::VersionStatus;
+use crate::secret::{Class, Version, Versioned};
+use crate::state::command::{Outcome, Refusal};
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+
+impl State {
+    /// Returns an object's retained and destroyed versions, ordered by number.
+    pub fn version_statuses(&self, object: &Versioned) -> Vec<VersionStatus> {
+        let (lifecycle, followed) = (object.lifecycle(), LazyCell::new(|| self.followed(object)));
+        let kept = object.versions.iter().map(|one| (one.number, one.created_at, false));
+        let destroyed = lifecycle.destroyed.iter().map(|(number, at)| (*number, *at, true));
+        let status = |(number, created_at, is_destroyed)| {
+            let deleted_at = lifecycle.deleted.get(&number).filter(|_| !followed.contains(&number));
+            VersionStatus { number, created_at, deleted_at: deleted_at.copied(), is_destroyed }
+        };
+        let mut all: Vec<_> = kept.chain(destroyed).map(status).collect();
+        all.sort_unstable_by_key(|status| status.number);
+        all
+    }
+
+    /// Returns the status of one retained or destroyed version.
+    pub fn version_status(&self, object: &Versioned, number: u32) -> Option<VersionStatus> {
+        self.version_statuses(object).into_iter().find(|status| status.number == number)
+    }
+
+    /// Returns whether a version has not been deleted.
+    pub fn is_readable(&self, object: &Versioned, version: &Version, now: Timestamp) -> bool {
+        self.refuse_deleted(object, version.number, now).is_ok()
+    }
+
+    /// Rejects reading, granting or activating a deleted version.
+    pub fn refuse_deleted(
+        &self,
+        object: &Versioned,
+        number: u32,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
+        // The deletion was stamped by another manager's clock, which may be ahead of `now`.
+        let now = now.max(self.clock);
+        let is_due = object.lifecycle().deleted.get(&number).is_some_and(|at| *at <= now);
+        if !is_due || self.followed(object).contains(&number) {
+            return Ok(());
+        }
+        let (kind, name) = (Class::Secret.into(), object.name.clone());
+        let why =
+            format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
+        Err(Refusal::VersionNeeded { kind, name, number, why })
+    }
+
+    /// Returns the versions that services, a canary or the API port depend on.
+    pub(super) fn followed(&self, object: &Versioned) -> BTreeSet<u32> {
+        let mut numbers = self.pins(object);
+        numbers.extend(object.canary_version());
+        numbers.extend(self.need_for_api_secret(object.id).map(|_| object.current()));
+        numbers
+    }
+
+    /// Sets the time at which a new version is deleted, if the object's rules limit its lifetime.
+    pub(in crate::state) fn schedule_deletion(
+        &self,
+        class: Class,
+        object: &mut Versioned,
+        number: u32,
+    ) {
+        let secs = self.write_rules(class, object).delete_after_secs;
+        if secs > 0 {
+            let at = self.clock.plus(secs.saturating_mul(1_000_000_000));
+            object.change_lifecycle(|lifecycle| lifecycle.deleted.insert(number, at));
+        }
+    }
+
+    pub(super) fn mark_versions(
+        &mut self,
+        stamp: &mut Stamp,
+        key: &Key,
+        mark: Mark,
+        numbers: Vec<u32>,
+    ) -> Result<Outcome, Refusal> {
+        let mut secret = self.secret_at(stamp, key)?;
+
+        let numbers: BTreeSet<_> =
+            numbers.into_iter().filter(|number| secret.version(*number).is_some()).collect();
+
+        let listed: Vec<_> = numbers.iter().map(|number| format!("v{number}")).collect();
+        let detail = format!("{mark:?} {}", listed.join(" ")).to_lowercase();
+        stamp.audited = Some((String::new(), detail));
+        if mark != Mark::Undelete {
+            self.refuse_followed(&secret, &numbers)?;
+        }
+        for number in numbers {
+            match mark {
+                Mark::Delete => secret.change_lifecycle(|lifecycle| {
+                    let at = lifecycle.deleted.entry(number).or_insert(stamp.at);
+                    *at = stamp.at.min(*at);
+                }),
+                Mark::Undelete => {
+                    secret.change_lifecycle(|lifecycle| lifecycle.deleted.remove(&number));
+                    self.schedule_deletion(Class::Secret, &mut secret, number);
+                }
+                Mark::Destroy => {
+                    self.refuse_held(Class::Secret, &secret, number)?;
+                    secret.destroy(number);
+                }
+            }
+        }
+        self.store(stamp, key, secret);
+        Ok(Outcome::Done)
+    }
+
+    fn refuse_followed(&self, secret: &Versioned, numbers: &BTreeSet<u32>) -> Result<(), Refusal> {
+        let (kind, name) = (Class::Secret.into(), secret.name.clone());
+        let following = self.services_granted(secret.id).filter(|service| {
+            let grants = service.spec.task.grants.iter().filter(|grant| grant.object == secret.id);
+            let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
+            versions.any(|version| numbers.contains(&version.number))
+        });
+        let mut services: Vec<_> = following.map(|service| service.spec.name.to_string()).collect();
+        services.sort();
+        if !services.is_empty() {
+            return Err(Refusal::InUse { kind, name, services });
+        }
+        if let Some(number) = secret.canary_version().filter(|number| numbers.contains(number)) {
+            let why = "being tested by a canary: roll back to abort the canary first".to_owned();
+            return Err(Refusal::VersionNeeded { kind, name, number, why });
+        }
+        if numbers.contains(&secret.current()) { self.refuse_api_secret(secret) } else { Ok(()) }
+    }
+}

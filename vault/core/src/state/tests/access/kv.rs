@@ -1,0 +1,247 @@
+//! Tests for secrets as a key-value store.
+
+use super::*;
+use crate::kv::{Folder, Key, KvAction, Mark, MountChange, MountName, Put, RulesChange};
+use crate::secret::fields::Form;
+
+const DB: &str = "s/db";
+
+fn kv(action: KvAction) -> Action {
+    Action::Secret(SecretAction::Kv(action))
+}
+
+fn mount(name: &str, rules: RulesChange) -> Action {
+    let (name, description) = (MountName::parse(name).unwrap(), None);
+    kv(KvAction::ConfigureMount(MountChange {
+        name,
+        is_new: false,
+        description,
+        rules,
+        refresh_secs: None,
+    }))
+}
+
+fn keeping(versions: u32) -> RulesChange {
+    RulesChange { limit: VersionLimit::from_setting(versions).ok(), ..RulesChange::default() }
+}
+
+fn roll_back() -> Action {
+    Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of(DB)]))
+}
+
+fn web() -> Action {
+    create(granting("web", vec![grant(id_of(DB), DB, "db")]))
+}
+
+impl World {
+    fn with_versions(count: usize) -> Self {
+        let mut world = Self::of(&["boss admin *", "dev developer s/*", "app reader s/db"]);
+        (0..count).for_each(|_| world.write());
+        world
+    }
+
+    fn write(&mut self) {
+        self.root([self.put(DB, None)]);
+    }
+
+    fn key(&self, name: &str) -> Key {
+        let seen = self.state.secrets().get(id_of(name)).map(|one| one.meta.version_index);
+        Key { name: SecretName::parse(name).unwrap(), id: id_of(name), seen }
+    }
+
+    fn put(&self, name: &str, cas: Option<i64>) -> Action {
+        let number = self.state.secrets().get(id_of(name)).map_or(1, |one| one.next);
+        let (key, form) = (self.key(name), Form::default());
+        kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas })))
+    }
+
+    fn mark(&self, mark: Mark, number: u32) -> Action {
+        kv(KvAction::Mark(self.key(DB), mark, vec![number]))
+    }
+
+    fn set_rules(&mut self, rules: RulesChange) {
+        self.root([kv(KvAction::Configure(self.key(DB), rules, None))]);
+    }
+
+    fn unmount(&self) -> Action {
+        let name = MountName::parse("s").unwrap();
+        kv(KvAction::Unmount(name.clone(), self.state.plan_unmount(&name).unwrap()))
+    }
+
+    fn readable(&self) -> Vec<u32> {
+        let all = self.state.version_statuses(self.state.secrets().get(id_of(DB)).unwrap());
+        all.iter().filter(|one| one.is_readable(self.now)).map(|one| one.number).collect()
+    }
+
+    #[track_caller]
+    fn assert_rejects(&self, action: Action, text: &str) {
+        let error = self.error_for("boss", action);
+        assert!(error.contains(text), "{error:?}");
+    }
+}
+
+#[test]
+fn check_and_set_compares_with_the_current_version() {
+    let mut world = World::with_versions(2);
+    world.root([roll_back()]);
+    for wrong in [-1, 0, 2] {
+        world.assert_rejects(world.put(DB, Some(wrong)), "did not match");
+    }
+    world.root([world.put(DB, Some(1))]);
+    world.root([world.mark(Mark::Destroy, 3)]);
+    world.assert_rejects(world.put(DB, Some(0)), "did not match");
+    world.root([world.put(DB, Some(3))]);
+    assert_eq!(world.readable(), [1, 2, 4]);
+}
+
+#[test]
+fn action_prepared_for_an_older_state_is_rejected() {
+    let mut world = World::with_versions(0);
+    let first = world.put(DB, None);
+    world.write();
+    world.write();
+    let late = [
+        first,
+        world.put(DB, None),
+        world.mark(Mark::Delete, 2),
+        kv(KvAction::Remove(world.key(DB))),
+    ];
+    world.root([roll_back()]);
+    for action in late {
+        assert_eq!(world.apply(None, action), Err(Refusal::NumberTaken));
+    }
+}
+
+#[test]
+fn secret_without_a_readable_version_cannot_be_granted() {
+    let mut world = World::with_versions(0);
+    world.set_rules(keeping(3));
+    world.assert_rejects(web(), "has no version");
+    world.root([world.put(DB, Some(0))]);
+    world.assert_rejects(roll_back(), "no previous version");
+    world.root([world.mark(Mark::Delete, 1)]);
+    world.assert_rejects(web(), "is deleted");
+    world.root([world.mark(Mark::Undelete, 1), web()]);
+}
+
+#[test]
+fn granted_secret_keeps_a_readable_version() {
+    let mut world = World::with_versions(2);
+    world.root([web(), secret("s/a"), world.mark(Mark::Delete, 1)]);
+    let remove = kv(KvAction::Remove(world.key(DB)));
+    for action in
+        [world.mark(Mark::Delete, 2), world.mark(Mark::Destroy, 2), remove, world.unmount()]
+    {
+        world.assert_rejects(action.clone(), "service: web");
+        assert!(world.by("dev", action).unwrap_err().to_string().ends_with("(hidden from you)"));
+    }
+    assert_eq!(world.state.secrets().len(), 2);
+    world.assert_rejects(roll_back(), "is deleted");
+    let activate = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))]);
+    world.assert_rejects(Action::Secret(activate), "is deleted");
+}
+
+#[test]
+fn version_does_not_expire_while_it_is_granted() {
+    let mut world = World::with_versions(0);
+    let after = |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
+    world.assert_rejects(mount("s", after(u64::MAX)), "100 years");
+    world.root([mount("s", after(10)), secret(DB), web()]);
+    world.set_rules(after(99));
+    world.write();
+    assert_eq!(world.readable(), [1, 2]);
+    world.now = world.later(10);
+    assert_eq!(world.readable(), [2]);
+    world.root([Action::Service(ServiceAction::Remove(id_of("web").into()))]);
+    assert!(world.readable().is_empty());
+}
+
+#[test]
+fn larger_limit_of_secret_and_mount_applies() {
+    for (own, of_mount, kept) in [(0, 0, 10), (3, 0, 3), (3, 4, 4), (0, 1, 1)] {
+        let mut world = World::with_versions(1);
+        world.root([mount("s", keeping(of_mount)), world.mark(Mark::Destroy, 1)]);
+        world.set_rules(keeping(own));
+        (0..12).for_each(|_| world.write());
+        assert_eq!(world.readable().len(), kept);
+        assert_eq!(world.state.secrets().get(id_of(DB)).unwrap().versions.lifecycle(), None);
+    }
+}
+
+#[test]
+fn write_is_rejected_during_a_canary() {
+    let mut world = World::with_versions(1);
+    let (id, form, label, expected) = (id_of(DB), Form::default(), None, None);
+    let version = NewVersion {
+        id,
+        number: 2,
+        sealed: sealed(),
+        form,
+        activate: false,
+        canary: 1,
+        label,
+        expected,
+    };
+    world.root([Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))]);
+    world.assert_rejects(world.put(DB, None), "canary in progress");
+    world.assert_rejects(world.mark(Mark::Delete, 2), "tested by a canary");
+}
+
+#[test]
+fn each_action_needs_its_right_when_applied() {
+    let world = World::with_versions(1);
+    let marks = [Mark::Delete, Mark::Undelete, Mark::Destroy].map(|mark| world.mark(mark, 1));
+    let others = [
+        world.put(DB, None),
+        kv(KvAction::Configure(world.key(DB), keeping(1), None)),
+        kv(KvAction::Remove(world.key(DB))),
+        mount("s", keeping(1)),
+        world.unmount(),
+    ];
+    for action in marks.into_iter().chain(others) {
+        assert!(world.error_for("app", action.clone()).starts_with("app may not"), "{action:?}");
+        assert_eq!(world.error_for("dev", action), "");
+    }
+    for action in [world.put("S/db", None), mount("coffer", keeping(1))] {
+        assert!(world.error_for("dev", action).starts_with("dev may not"));
+    }
+}
+
+#[test]
+fn folders_list_one_level_of_visible_keys() {
+    let mut world = World::of(&[
+        "boss admin *",
+        "app reader s/b/x/*",
+        "app reader s/b/y",
+        "app reader s/c",
+        "app reader a-*",
+    ]);
+    world.root(
+        [
+            "a-1", "z", "a-1/x", "s/a", "s/b", "s/b-c", "s/b/x/1", "s/b/y", "s/b/z", "s/c",
+            "s/c/d", "t/a",
+        ]
+        .map(secret),
+    );
+    let keys = |who, folder, after, limit| {
+        world
+            .state
+            .keys(&world.rights(who), &Folder::parse(folder).unwrap(), after, limit)
+            .join(" ")
+    };
+    assert_eq!(keys("boss", "s", "", 9), "a b b-c b/ c c/");
+    assert_eq!(keys("boss", "s", "b", 2), "b-c b/");
+    assert_eq!(keys("boss", "s", "b/", 9), "c c/");
+    assert_eq!(keys("boss", "coffer", "", 9), "a-1 z");
+    assert_eq!(keys("app", "s", "", 9), "b/ c");
+    assert_eq!(keys("app", "s/b", "", 9), "x/ y");
+    assert_eq!(keys("app", "coffer", "", 9), "a-1");
+    for hidden in ["t", "a-1", "s/c", "none"] {
+        assert!(world.rights("app").require_within(&Folder::parse(hidden).unwrap()).is_err());
+    }
+    let mounts = |who| {
+        let all = world.state.visible_mounts(&world.rights(who)).unwrap();
+        all.iter().map(MountName::as_str).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!([mounts("boss"), mounts("app")], ["a-1 coffer s secret t", "coffer s"]);
+}

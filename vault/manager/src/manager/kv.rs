@@ -1,0 +1,155 @@
+//! Turns key-value requests into commands. Each command is prepared for one state of its secret,
+//! and is prepared again if another change is applied first.
+
+use coffer_core::access::{AccessRefusal, Kind, RequiredRight, Verb};
+use coffer_core::id::ObjectId;
+use coffer_core::keys::seal::{Plaintext, seal};
+use coffer_core::kv::{self, Key, KvAction, MountName, Put};
+use coffer_core::name::{Folded, SecretName};
+use coffer_core::secret::fields::{self, Form};
+use coffer_core::secret::{Class, Versioned};
+use coffer_core::state::State;
+use coffer_core::state::command::{Action, Refusal, SecretAction};
+use coffer_os::entropy;
+use coffer_os::per_key::PerKey;
+use tokio::sync::Mutex;
+
+use super::secrets::check_template;
+use super::{AccessError, CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS};
+
+/// How often a change is prepared if changes through other managers keep overtaking it.
+const PREPARE_ATTEMPTS: usize = 100;
+
+/// A queue for each secret that is being changed through this manager. Without it, all but one of
+/// any concurrent writes to a secret would reach the log only to be rejected.
+pub(super) type KeyQueues = PerKey<Folded, Mutex<()>>;
+
+/// A write of a JSON object.
+pub struct KvWrite {
+    pub object: Plaintext,
+    pub cas: Option<i64>,
+    /// Whether `object` is a merge patch for the current version.
+    pub is_patch: bool,
+}
+
+/// The result of a key-value change.
+pub enum KvChange {
+    Applied(Changed),
+    /// There was nothing to change in this state, which was the latest.
+    Skipped(Box<State>),
+}
+
+impl Manager {
+    /// Changes the secret with exactly this name. `prepare` is only called if the caller has the
+    /// right `verb`, and returns `None` if there is nothing to do.
+    pub async fn change_key(
+        &self,
+        context: RequestContext,
+        verb: Verb,
+        name: &SecretName,
+        prepare: impl Fn(&State, Key) -> Result<Option<KvAction>, AccessError>,
+    ) -> Result<KvChange, AccessError> {
+        let need = RequiredRight::new(verb, Kind::Secret, name.shared());
+        let authorize = || self.rights_now(context.actor.as_ref()).require(&need);
+        // Authorize first, so that a caller cannot occupy the queue of another team's secret.
+        if authorize().is_err() {
+            Box::pin(self.catch_up()).await?;
+            authorize()?;
+        }
+        let queue = self.key_queues.of(name.folded(), Mutex::default);
+        let _turn = queue.lock().await;
+        for attempt in 0..PREPARE_ATTEMPTS {
+            // The first attempt uses the local state, because a command that is based on an old
+            // state is rejected when it is applied. Any other result needs the latest state.
+            if attempt > 0 {
+                Box::pin(self.catch_up()).await?;
+                authorize()?;
+            }
+            let action = {
+                let state = self.consensus.view().state;
+                let known = state.secrets().by_name(&name.folded());
+                let id =
+                    known.map_or_else(|| ObjectId::from_entropy(entropy::random()), |one| one.id);
+                let seen = known.map(|one| one.meta.version_index);
+                match prepare(&state, Key { name: name.clone(), id, seen }) {
+                    Ok(Some(action)) => Action::Secret(SecretAction::Kv(action)),
+                    _ if attempt == 0 => continue,
+                    other => return other.map(|_| KvChange::Skipped(Box::new(state))),
+                }
+            };
+            match self.act_for(context.clone(), action).await {
+                Err(CallError::Refused(late)) if late.needs_reseal() => {}
+                other => return Ok(KvChange::Applied(other?)),
+            }
+        }
+        Err(CallError::from(Refusal::NumberTaken).into())
+    }
+
+    /// Seals a secret's next version. Returns `None` for a patch that has no readable version to
+    /// apply to.
+    pub fn prepare_put(
+        &self,
+        state: &State,
+        key: Key,
+        write: &KvWrite,
+    ) -> Result<Option<KvAction>, AccessError> {
+        let secret = state.secrets().get(key.id).map(AsRef::as_ref);
+        let merged =
+            secret.filter(|_| write.is_patch).map(|one| self.patched(state, one, &write.object));
+        let merged = merged.transpose()?.flatten();
+        if write.is_patch && merged.is_none() {
+            return Ok(None);
+        }
+        let object = merged.as_ref().unwrap_or(&write.object);
+        let raw = kv::as_raw(&key.name, secret, object)?;
+        let value = raw.as_ref().unwrap_or(object);
+        check_template(secret.is_some_and(|one| one.is_template), value)
+            .map_err(CallError::from)?;
+        let form = Form::of(key.id, raw.is_none(), value).map_err(CallError::from)?;
+        let (number, ring) = (secret.map_or(1, |one| one.next), self.keys.ring());
+        let context = self.seal_context(Class::Secret, key.id, number);
+        let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);
+        Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas }))))
+    }
+
+    fn patched(
+        &self,
+        state: &State,
+        secret: &Versioned,
+        patch: &Plaintext,
+    ) -> Result<Option<Plaintext>, AccessError> {
+        let current = secret.current_version();
+        let Some(current) = current.filter(|one| state.is_readable(secret, one, self.now())) else {
+            return Ok(None);
+        };
+        let value = self.open_version(Class::Secret, secret.id, current)?;
+        let object = kv::as_object(current, Plaintext::new(value.expose().to_vec()));
+        Ok(Some(fields::merge(&object, patch).map_err(CallError::from)?))
+    }
+
+    /// Removes a mount and all of its secrets.
+    pub async fn unmount(
+        &self,
+        context: RequestContext,
+        name: &MountName,
+    ) -> Result<Changed, CallError> {
+        for _ in 0..SEAL_ATTEMPTS {
+            let state = self.read().await?.state;
+            self.rights(&state, &context)
+                .require(&name.right(Verb::Remove))
+                .map_err(Refusal::from)?;
+            let action = KvAction::Unmount(name.clone(), state.plan_unmount(name)?);
+            match self.act_for(context.clone(), Action::Secret(SecretAction::Kv(action))).await {
+                Err(CallError::Refused(Refusal::NumberTaken)) => {}
+                other => return other,
+            }
+        }
+        Err(Refusal::NumberTaken.into())
+    }
+}
+
+impl From<AccessRefusal> for AccessError {
+    fn from(refusal: AccessRefusal) -> Self {
+        Self::Call(CallError::Refused(refusal.into()))
+    }
+}

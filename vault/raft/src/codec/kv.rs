@@ -1,0 +1,169 @@
+//! Encoding of key-value actions, mounts and deleted versions.
+
+use std::collections::BTreeMap;
+
+use coffer_core::id::ObjectId;
+use coffer_core::kv::{Key, KvAction, Mark, Mount, MountChange, MountName, Put, RulesChange};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::secret::VersionLimit;
+use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
+use coffer_core::state::StateBuilder;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::kv_action::Action as Stored;
+
+use super::common::{sealed_from, sealed_to};
+use super::new_value::form_from;
+use super::{CodecError, needed};
+
+pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
+    let (key, action) = match action {
+        KvAction::Put(put) => {
+            let (sealed, fields) = (Some(sealed_to(&put.sealed)), put.form.to_stored());
+            (
+                Some(&put.key),
+                Stored::Put(stored::KvPut { number: put.number, sealed, fields, cas: put.cas }),
+            )
+        }
+        KvAction::Mark(key, mark, numbers) => {
+            let variant = match mark {
+                Mark::Delete => Stored::Delete,
+                Mark::Undelete => Stored::Undelete,
+                Mark::Destroy => Stored::Destroy,
+            };
+            (Some(key), variant(stored::KvNumbers { numbers: numbers.clone() }))
+        }
+        KvAction::Configure(key, rules, labels) => {
+            let labels = labels.as_ref().map(|one| stored::Labels { labels: one.as_map().clone() });
+            (
+                Some(key),
+                Stored::Configure(stored::KvConfigure { rules: Some(change_to(*rules)), labels }),
+            )
+        }
+        KvAction::Remove(key) => (Some(key), Stored::Remove(true)),
+        KvAction::ConfigureMount(change) => {
+            let change = stored::KvMountChange {
+                name: change.name.as_str().to_owned(),
+                is_new: change.is_new,
+                description: change.description.clone(),
+                rules: Some(change_to(change.rules)),
+                refresh_secs: change.refresh_secs,
+            };
+            (None, Stored::ConfigureMount(change))
+        }
+        KvAction::Unmount(name, ids) => {
+            let (name, ids) =
+                (name.as_str().to_owned(), ids.iter().map(ToString::to_string).collect());
+            (None, Stored::Unmount(stored::KvUnmount { name, ids }))
+        }
+    };
+    let key = key.map(|Key { name, id, seen }| stored::KvKey {
+        name: name.to_string(),
+        id: id.to_string(),
+        seen: *seen,
+    });
+    stored::KvAction { key, action: Some(action) }
+}
+
+pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecError> {
+    let key = || {
+        let stored::KvKey { name, id, seen } = needed("key", action.key)?;
+        Ok::<_, CodecError>(Key {
+            name: SecretName::parse(&name)?,
+            id: ObjectId::parse(&id)?,
+            seen,
+        })
+    };
+    Ok(match action.action.ok_or(CodecError::UnknownAction)? {
+        Stored::Put(stored::KvPut { number, sealed, fields, cas }) => {
+            let (sealed, form) = (sealed_from(sealed)?, form_from(fields)?);
+            KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas }))
+        }
+        Stored::Delete(one) => KvAction::Mark(key()?, Mark::Delete, one.numbers),
+        Stored::Undelete(one) => KvAction::Mark(key()?, Mark::Undelete, one.numbers),
+        Stored::Destroy(one) => KvAction::Mark(key()?, Mark::Destroy, one.numbers),
+        Stored::Configure(one) => {
+            let labels = one.labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
+            KvAction::Configure(key()?, change_from(one.rules)?, labels)
+        }
+        Stored::Remove(_) => KvAction::Remove(key()?),
+        Stored::ConfigureMount(one) => KvAction::ConfigureMount(MountChange {
+            name: name_from(&one.name)?,
+            is_new: one.is_new,
+            description: one.description,
+            rules: change_from(one.rules)?,
+            refresh_secs: one.refresh_secs,
+        }),
+        Stored::Unmount(one) => {
+            let ids = one.ids.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
+            KvAction::Unmount(name_from(&one.name)?, ids)
+        }
+    })
+}
+
+fn name_from(name: &str) -> Result<MountName, CodecError> {
+    MountName::parse(name).map_err(|_| CodecError::Range { field: "mount" })
+}
+
+fn change_to(change: RulesChange) -> stored::KvRulesChange {
+    let RulesChange { limit, cas_required, delete_after_secs } = change;
+    stored::KvRulesChange {
+        limit: limit.map(VersionLimit::setting),
+        cas_required,
+        delete_after_secs,
+    }
+}
+
+fn change_from(change: Option<stored::KvRulesChange>) -> Result<RulesChange, CodecError> {
+    let stored::KvRulesChange { limit, cas_required, delete_after_secs } = needed("rules", change)?;
+    let limit = limit.map(VersionLimit::from_setting).transpose()?;
+    Ok(RulesChange { limit, cas_required, delete_after_secs })
+}
+
+pub(super) fn mount_to((name, mount): (&MountName, &Mount)) -> stored::KvMount {
+    stored::KvMount {
+        name: name.as_str().to_owned(),
+        description: mount.description.to_string(),
+        limit: mount.limit.setting(),
+        cas_required: mount.rules.cas_required,
+        delete_after_secs: mount.rules.delete_after_secs,
+        refresh_secs: mount.refresh_secs,
+    }
+}
+
+pub(super) fn restore_mount(
+    mount: stored::KvMount,
+    state: &mut StateBuilder,
+) -> Result<(), CodecError> {
+    let stored::KvMount { name, description, limit, cas_required, delete_after_secs, refresh_secs } =
+        mount;
+    let (limit, rules) =
+        (VersionLimit::from_setting(limit)?, WriteRules { cas_required, delete_after_secs });
+    state.mount(
+        name_from(&name)?,
+        Mount { description: description.into(), limit, rules, refresh_secs },
+    );
+    Ok(())
+}
+
+pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
+    let times = |all: &BTreeMap<u32, Timestamp>| {
+        all.iter().map(|(number, at)| (*number, at.nanos())).collect()
+    };
+    stored::Lifecycle {
+        cas_required: lifecycle.rules.cas_required,
+        delete_after_secs: lifecycle.rules.delete_after_secs,
+        deleted: times(&lifecycle.deleted),
+        destroyed: times(&lifecycle.destroyed),
+    }
+}
+
+pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Lifecycle {
+    let stored::Lifecycle { cas_required, delete_after_secs, deleted, destroyed } = lifecycle;
+    let times = |all: BTreeMap<u32, u64>| {
+        all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
+    };
+    let rules = WriteRules { cas_required, delete_after_secs };
+    Lifecycle { rules, deleted: times(deleted), destroyed: times(destroyed) }
+}

@@ -1,0 +1,83 @@
+//! Checks the encoding of key-value commands and snapshot records.
+
+use coffer_core::kv::{Key, KvAction, Mark, Mount, MountChange, MountName, Put, RulesChange};
+use coffer_core::secret::fields::Form;
+use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
+use coffer_core::secret::{Meta, Versioned};
+
+use super::*;
+
+fn key() -> Key {
+    let (name, id) = (SecretName::parse("s/db").unwrap(), ObjectId::from_entropy([1; 17]));
+    Key { name, id, seen: Some(4) }
+}
+
+#[test]
+fn key_value_commands_round_trip() {
+    let limit = Some(VersionLimit::default());
+    let rules = RulesChange { limit, cas_required: Some(false), delete_after_secs: Some(9) };
+    let (name, description) = (MountName::parse("s").unwrap(), Some("shop".to_owned()));
+    let form = Form::parse_stored(Some(&[1; 8])).unwrap();
+    let marks = [Mark::Delete, Mark::Undelete, Mark::Destroy]
+        .map(|mark| KvAction::Mark(key(), mark, vec![1, 2]));
+    let others = [
+        KvAction::Put(Box::new(Put {
+            key: key(),
+            number: 2,
+            sealed: sealed(1),
+            form,
+            cas: Some(0),
+        })),
+        KvAction::Configure(Key { seen: None, ..key() }, rules, Some(Labels::default())),
+        KvAction::Remove(key()),
+        KvAction::Unmount(name.clone(), vec![key().id]),
+        KvAction::ConfigureMount(MountChange {
+            name,
+            is_new: true,
+            description,
+            rules,
+            refresh_secs: Some(3),
+        }),
+    ];
+    let all =
+        marks.into_iter().chain(others).map(|action| Action::Secret(SecretAction::Kv(action)));
+    let encoded = all.map(payload).flat_map(|payload| {
+        let bytes = encode_payload(&payload);
+        assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
+        bytes
+    });
+    assert_golden("entries-kv", &encoded.collect::<Vec<_>>());
+}
+
+#[test]
+fn mounts_and_deleted_versions_are_restored() {
+    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
+    let (rules, at) =
+        (WriteRules { cas_required: true, delete_after_secs: 9 }, Timestamp::from_nanos(7));
+    let mount = Mount {
+        description: "shop".into(),
+        limit: VersionLimit::parse(2).unwrap(),
+        rules,
+        refresh_secs: 3,
+    };
+    original.mount(MountName::parse("s").unwrap(), mount);
+    let meta = Meta { version_index: 4, created_at: at, updated_at: at };
+    let mut secret = Versioned::first(key().id, meta, key().name, sealed(1), Form::default());
+    secret.versions.retain(|_| false);
+    secret.versions.set_lifecycle(Lifecycle {
+        rules,
+        deleted: [(1, at.plus(1))].into(),
+        destroyed: [(1, at)].into(),
+    });
+    original.versioned(Class::Secret, secret);
+    let (state, mut bytes) = (original.finish(), Vec::new());
+    for record in records_of(&state) {
+        let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
+        restore(record_of(&record).unwrap(), &mut restoring).unwrap();
+        bytes.extend(record);
+    }
+    let restored = restoring.finish();
+    assert_eq!(restored.mounts(), state.mounts());
+    assert!(restored.secrets().iter().eq(state.secrets().iter()));
+    assert_golden("snapshot-kv", &bytes);
+}

@@ -1,0 +1,276 @@
+//! The `Kv` service, which presents secrets as a key-value store.
+
+use std::collections::BTreeSet;
+
+use coffer_core::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use coffer_core::keys::seal::Plaintext;
+use coffer_core::kv::{self, Folder, KEYS_MAX, Key, KvAction, Mark, RulesChange};
+use coffer_core::labels::Labels;
+use coffer_core::name::{PATH_BYTES_MAX, SecretName};
+use coffer_core::secret::lifecycle::{VersionStatus, WriteRules};
+use coffer_core::secret::{Class, VersionLimit, Versioned, fields};
+use coffer_core::state::State;
+use coffer_core::state::command::Refusal;
+use coffer_core::time::Timestamp;
+use coffer_manager::{CallError, KvChange, KvWrite, Manager, RequestContext};
+use coffer_proto::v1;
+use coffer_raft::Freshness;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert::{self, Denied, nanos, request_context};
+use crate::api::errors::{OrStatus as _, of_refusal};
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+/// How often a read is attempted if the secret keeps changing.
+const READ_ATTEMPTS: usize = 10;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+impl v1::kv_server::Kv for Daemon {
+    async fn get(&self, request: Request<v1::KvGetRequest>) -> Reply<v1::KvValue> {
+        let context = request_context(&request, &[])?;
+        let name = kv::parse_path(&request.get_ref().path).or_status()?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let state = &view.state;
+        // Record the secret first, so that the audit finds a denied read by its name.
+        if let Some((audited, secret)) =
+            context.audited.as_ref().zip(state.secrets().by_name(&name.folded()))
+        {
+            *audited.objects.lock() = vec![secret.id];
+        }
+        if let Some(Denied(status)) = request.extensions().get() {
+            return Err(status.clone());
+        }
+        let number = request.get_ref().version;
+        let mut result = read(&manager, &context, state, &rights, &name, number).await;
+        // A version may be deleted or pruned before its read is logged. The secret itself may still
+        // exist, so look again instead of reporting that nothing is there.
+        for attempt in 1.. {
+            let Err(CallError::Refused(Refusal::NoVersion { .. } | Refusal::VersionNeeded { .. })) =
+                result
+            else {
+                break;
+            };
+            if attempt == READ_ATTEMPTS {
+                return Err(of_refusal(&Refusal::NumberTaken));
+            }
+            let state = Box::pin(manager.read()).await?.state;
+            result = Box::pin(read(&manager, &context, &state, &rights, &name, number)).await;
+        }
+        Ok(Response::new(result?))
+    }
+
+    async fn put(&self, request: Request<v1::KvPutRequest>) -> Reply<v1::KvValue> {
+        let context = request_context(&request, &[])?;
+        let v1::KvPutRequest { path, data, cas, merge } = request.into_inner();
+        let object =
+            fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
+        let (name, manager) = (kv::parse_path(&path).or_status()?, self.manager()?);
+        let write = KvWrite { object, cas, is_patch: merge };
+        let prepare = |state: &State, key| manager.prepare_put(state, key, &write);
+        let changed = match manager.change_key(context, Verb::Write, &name, prepare).await? {
+            KvChange::Applied(changed) => changed,
+            KvChange::Skipped(state) => {
+                let secret = state.secrets().by_name(&name.folded());
+                let found = secret.and_then(|one| describe(&manager, &state, one, one.current()));
+                return found.map(Response::new).ok_or_else(|| of_refusal(&missing(&name)));
+            }
+        };
+        // The write has succeeded, even if its version can no longer be looked up.
+        let (id, number) = (changed.objects[0], changed.numbers[0]);
+        let view = manager.consensus().read_as(Freshness::AtLeast(changed.index)).await.ok();
+        let found = view.and_then(|view| {
+            describe(&manager, &view.state, view.state.secrets().get(id)?, number)
+        });
+        let mut response = found.unwrap_or_default();
+        let fallback =
+            || v1::KvVersion { number, created_at: nanos(manager.now()), ..Default::default() };
+        response.version.get_or_insert_with(fallback).is_readable = true;
+        Ok(Response::new(response))
+    }
+
+    async fn mark(&self, request: Request<v1::KvMarkRequest>) -> Reply<v1::ChangeResponse> {
+        let (context, request) = (request_context(&request, &[])?, request.into_inner());
+        let mark = match request.mark() {
+            v1::KvMark::Delete => Mark::Delete,
+            v1::KvMark::Undelete => Mark::Undelete,
+            v1::KvMark::Destroy => Mark::Destroy,
+            v1::KvMark::Unspecified => return Err(RequestError::Missing { field: "mark" }.into()),
+        };
+        let name = kv::parse_path(&request.path).or_status()?;
+        let wanted = BTreeSet::from_iter(request.versions);
+        let prepare = |state: &State, key: Key| {
+            let Some(secret) = state.secrets().get(key.id) else { return Ok(None) };
+            let is_wanted = |number: &u32| {
+                wanted.contains(number) || wanted.is_empty() && *number == secret.current()
+            };
+            let numbers: Vec<_> =
+                secret.versions.iter().map(|one| one.number).filter(is_wanted).collect();
+            Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
+        };
+        Ok(done(&self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?))
+    }
+
+    async fn inspect(&self, request: Request<v1::KvPath>) -> Reply<v1::KvMetadata> {
+        let name = kv::parse_path(&request.get_ref().path).or_status()?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let secret = find(&view.state, &rights, Verb::See, &name).or_status()?;
+        let (all, now) =
+            (view.state.version_statuses(secret), manager.now().max(view.state.clock()));
+        let metadata = v1::KvMetadata {
+            oldest: all.first().map(|one| one.number).filter(|number| *number > 1).unwrap_or(0),
+            versions: all.into_iter().map(|status| version(status, now)).collect(),
+            current: secret.current(),
+            created_at: nanos(secret.meta.created_at),
+            updated_at: nanos(secret.meta.updated_at),
+            settings: Some(settings(secret.limit, secret.lifecycle().rules)),
+            labels: secret.labels.as_map().clone(),
+        };
+        Ok(convert::response_for_named_object(metadata, secret.id, secret.name.as_str()))
+    }
+
+    async fn configure(
+        &self,
+        request: Request<v1::KvConfigureRequest>,
+    ) -> Reply<v1::ChangeResponse> {
+        let context = request_context(&request, &[])?;
+        let v1::KvConfigureRequest { path, settings, labels, merge, label_rm } =
+            request.into_inner();
+        let (name, rules) = (kv::parse_path(&path).or_status()?, rules_change(settings)?);
+        let labels =
+            labels.map(|one| Labels::parse(one.labels)).transpose().map_err(RequestError::from)?;
+        let prepare = |state: &State, key: Key| {
+            let mut labels = labels.clone();
+            if merge {
+                let secret =
+                    state.secrets().get(key.id).ok_or_else(|| CallError::from(missing(&name)))?;
+                let mut all = secret.labels.as_map().clone();
+                all.extend(labels.unwrap_or_default().as_map().clone());
+                for key in &label_rm {
+                    all.remove(key);
+                }
+                labels = Some(Labels::parse(all).map_err(CallError::from)?)
+                    .filter(|all| *all != secret.labels);
+            }
+            Ok(Some(KvAction::Configure(key, rules, labels)))
+        };
+        Ok(done(&self.manager()?.change_key(context, Verb::Write, &name, prepare).await?))
+    }
+
+    async fn remove(&self, request: Request<v1::KvPath>) -> Reply<v1::ChangeResponse> {
+        let context = request_context(&request, &[])?;
+        let name = kv::parse_path(&request.get_ref().path).or_status()?;
+        let prepare = |_: &State, key: Key| Ok(key.seen.is_some().then_some(KvAction::Remove(key)));
+        Ok(done(&self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?))
+    }
+
+    async fn list(&self, request: Request<v1::KvListRequest>) -> Reply<v1::KvListResponse> {
+        let v1::KvListRequest { folder, after, limit } = request.get_ref();
+        let folder = Folder::parse(folder).or_status()?;
+        let (_, view, rights) = self.view_for(&request).await?;
+        rights.require_within(&folder).or_status()?;
+        let limit = usize::try_from(*limit).ok().filter(|limit| (1..KEYS_MAX).contains(limit));
+        let limit = limit.unwrap_or(KEYS_MAX);
+        // No key is this long, so the rest of the cursor makes no difference.
+        let after = &after[..after.floor_char_boundary(PATH_BYTES_MAX)];
+        let mut keys = view.state.keys(&rights, &folder, after, limit + 1);
+        let has_more = keys.len() > limit;
+        keys.truncate(limit);
+        Ok(Response::new(v1::KvListResponse { keys, has_more }))
+    }
+}
+
+/// Reads a version, or the current one if `number` is 0.
+async fn read(
+    manager: &Manager,
+    context: &RequestContext,
+    state: &State,
+    rights: &Rights,
+    name: &SecretName,
+    number: u32,
+) -> Result<v1::KvValue, CallError> {
+    let secret = find(state, rights, Verb::Read, name)?;
+    let number = if number == 0 { secret.current() } else { number };
+    let mut response = describe(manager, state, secret, number).ok_or_else(|| missing(name))?;
+    let is_readable = response.version.is_some_and(|version| version.is_readable);
+    if let Some(version) = secret.version(number).filter(|_| is_readable) {
+        let value = manager.read_version(context.clone(), state, secret, number).await.map_err(
+            |error| match error {
+                // The caller lost its right meanwhile, which must not read as "not found".
+                CallError::Refused(Refusal::Access(hidden))
+                    if hidden.kind == RefusalKind::NotFound =>
+                {
+                    Refusal::from(RefusalKind::Denied.because(hidden.text)).into()
+                }
+                other => other,
+            },
+        )?;
+        response.data = kv::as_object(version, value).expose().to_vec();
+    }
+    Ok(response)
+}
+
+/// Checks the caller's right on a name, and then looks up the secret.
+fn find<'a>(
+    state: &'a State,
+    rights: &Rights,
+    verb: Verb,
+    name: &SecretName,
+) -> Result<&'a Versioned, Refusal> {
+    rights.require(&RequiredRight::new(verb, Kind::Secret, name.shared()))?;
+    state.secrets().by_name(&name.folded()).map(AsRef::as_ref).ok_or_else(|| missing(name))
+}
+
+fn missing(name: &SecretName) -> Refusal {
+    Refusal::NotFound { kind: Class::Secret.into(), reference: name.to_string() }
+}
+
+fn done(change: &KvChange) -> Response<v1::ChangeResponse> {
+    let index = match change {
+        KvChange::Applied(changed) => changed.index,
+        KvChange::Skipped(state) => state.index(),
+    };
+    Response::new(v1::ChangeResponse { index })
+}
+
+/// Describes a version without its value.
+fn describe(
+    manager: &Manager,
+    state: &State,
+    secret: &Versioned,
+    number: u32,
+) -> Option<v1::KvValue> {
+    let now = manager.now().max(state.clock());
+    Some(v1::KvValue {
+        version: Some(version(state.version_status(secret, number)?, now)),
+        data: Vec::new(),
+        labels: secret.labels.as_map().clone(),
+        refresh_secs: state.refresh_secs(secret),
+    })
+}
+
+fn version(status: VersionStatus, now: Timestamp) -> v1::KvVersion {
+    v1::KvVersion {
+        number: status.number,
+        created_at: nanos(status.created_at),
+        deleted_at: status.deleted_at.map_or(0, nanos),
+        is_destroyed: status.is_destroyed,
+        is_readable: status.is_readable(now),
+    }
+}
+
+pub(super) fn settings(limit: VersionLimit, rules: WriteRules) -> v1::KvSettings {
+    v1::KvSettings {
+        max_versions: Some(limit.setting()),
+        cas_required: Some(rules.cas_required),
+        delete_after_secs: Some(rules.delete_after_secs),
+    }
+}
+
+pub(super) fn rules_change(settings: Option<v1::KvSettings>) -> Result<RulesChange, RequestError> {
+    let v1::KvSettings { max_versions, cas_required, delete_after_secs } =
+        settings.unwrap_or_default();
+    let limit = max_versions.map(VersionLimit::from_setting).transpose()?;
+    Ok(RulesChange { limit, cas_required, delete_after_secs })
+}
