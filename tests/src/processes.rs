@@ -26,6 +26,18 @@ impl Process {
         kill_process(pid.ok_or(Errno::SRCH)?, signal)
     }
 
+    /// Sends `SIGSTOP` and waits until every thread has stopped. The signal goes to one thread, and
+    /// the others keep running until that thread is scheduled.
+    pub fn suspend(self) {
+        self.signal(Signal::STOP).expect("the process should be running");
+        crate::wait_until("every thread has stopped", || {
+            let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten();
+            let mut states =
+                threads.flatten().flat_map(|one| fs::read_to_string(one.path().join("status")));
+            states.all(|status| status.contains("State:\tT"))
+        });
+    }
+
     /// Returns whether the process is running. A zombie counts as dead.
     pub fn is_alive(self) -> bool {
         stat(self.pid).is_some_and(|now| now.process == self && !now.is_zombie)

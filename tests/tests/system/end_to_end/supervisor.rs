@@ -144,7 +144,7 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
     let create = ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
     node.coffer(&[&create[..], &["sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "begun");
-    daemon(&node).signal(Signal::STOP).unwrap();
+    daemon(&node).suspend();
     let task = first_with_argument(&marker).unwrap().pid;
     fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
     wait_until("the command has exited", || with_argument(&marker).is_empty());
