@@ -1,7 +1,7 @@
 //! Serves ACME (RFC 8555) at `/acme/` by translating between HTTP and `coffer.v1`.
 //!
-//! This crate keeps no state and authenticates nobody. It forwards each signed request unchanged,
-//! and the manager verifies it.
+//! This crate keeps no state and does no authentication. It forwards each signed request
+//! unchanged, and the manager verifies it.
 
 mod problem;
 mod resource;
