@@ -136,7 +136,7 @@ impl State {
         copy: NewObject,
     ) -> Result<Outcome, Refusal> {
         // No rights are checked on a missing source, so it must still exist.
-        self.read_values(&[source])?;
+        self.require_readable(&[source], stamp.at)?;
         self.create_secrets(stamp, Class::Secret, vec![copy])
     }
 }

@@ -171,11 +171,17 @@ impl Manager {
         object: &Versioned,
         value: &Plaintext,
     ) -> Result<bool, ValueError> {
-        let Some(current) = object.current_version() else { return Ok(false) };
+        let current = object.current_version().filter(|_| self.refuse_deleted(object).is_ok());
+        let Some(current) = current else { return Ok(false) };
         let opened = self.open_version(class, object.id, current)?;
         let is_same = digests_match(opened.expose(), value.expose());
         wipe_stack();
         Ok(is_same)
+    }
+
+    /// Rejects the use of an object's current version if it is deleted.
+    fn refuse_deleted(&self, object: &Versioned) -> Result<(), Refusal> {
+        self.consensus.view().state.refuse_deleted(object, object.current(), self.now())
     }
 
     /// Resolves references to IDs, considering only the objects that the caller may see.

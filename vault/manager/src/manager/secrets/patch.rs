@@ -63,6 +63,7 @@ impl Manager {
             let refusal = Refusal::NoVersion { kind: class.into(), name, version };
             return Err(CallError::from(refusal).into());
         };
+        self.refuse_deleted(object).map_err(CallError::from)?;
         if !current.form.is_object() {
             return Err(CallError::from(FieldsError::Raw).into());
         }

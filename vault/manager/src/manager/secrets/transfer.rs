@@ -84,7 +84,8 @@ impl Manager {
                 )));
             }
             let reference = secret.id.to_string();
-            versions.push(NextVersion { reference, value, is_object, expected: None });
+            let expected = Some(secret.meta.version_index);
+            versions.push(NextVersion { reference, value, is_object, expected });
             existing.push(name);
         }
         let mut restored = Vec::new();
@@ -138,10 +139,11 @@ fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>
 }
 
 fn readable_current<'a>(
-    _state: &State,
+    state: &State,
     secret: &'a Versioned,
-    _now: Timestamp,
+    now: Timestamp,
 ) -> Result<&'a Version, AccessError> {
+    state.refuse_deleted(secret, secret.current(), now).map_err(CallError::from)?;
     let name = &secret.name;
     let current = secret.current_version();
     current.ok_or_else(|| invalid(format!("secret '{name}' has no readable current version")))
