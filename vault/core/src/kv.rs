@@ -51,21 +51,24 @@ pub fn as_object(version: &Version, value: Plaintext) -> Plaintext {
     if version.form.is_object() { value } else { fields::wrap_raw(&value) }
 }
 
+/// An error for a write whose result would have this many bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the value has {0} bytes, but the limit is {max}", max = SECRET_BYTES_END - 1)]
+pub struct ValueTooLarge(usize);
+
 /// Returns the raw bytes that a write of `object` stores, or `None` if it stores the object itself.
 /// Fails if the result is too large.
 pub fn as_raw(
     name: &SecretName,
     secret: Option<&Versioned>,
     object: &Plaintext,
-) -> Result<Option<Plaintext>, AccessRefusal> {
+) -> Result<Option<Plaintext>, ValueTooLarge> {
     let current = secret.and_then(Versioned::current_version);
     let prefers_raw = current.map_or(!name.is_path(), |version| !version.form.is_object());
     let raw = prefers_raw.then(|| fields::unwrap_raw(object)).flatten();
     let bytes = raw.as_ref().unwrap_or(object).expose().len();
     if bytes >= SECRET_BYTES_END {
-        return Err(invalid(format!(
-            "the value has {bytes} bytes, but must be less than {SECRET_BYTES_END} bytes"
-        )));
+        return Err(ValueTooLarge(bytes));
     }
     Ok(raw)
 }

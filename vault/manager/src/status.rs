@@ -114,6 +114,7 @@ impl From<AccessError> for Status {
     fn from(error: AccessError) -> Self {
         match error {
             AccessError::Call(error) => error.into(),
+            AccessError::TooLarge(error) => Self::out_of_range(error.to_string()),
             AccessError::Value(_) | AccessError::Key(_) | AccessError::Issue(_) => {
                 Self::internal(chain(&error))
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use coffer_core::access::{CodeDigest, PolicyChange, Rights};
 use coffer_core::cluster::{ApiRoot, Cluster};
 use coffer_core::keys::seal::{Kind, Plaintext, seal};
+use coffer_core::kv::ValueTooLarge;
 use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::secret::{Class, VersionRef, Versioned};
@@ -30,6 +31,8 @@ pub enum AccessError {
     Call(#[from] CallError),
     #[error(transparent)]
     Value(#[from] ValueError),
+    #[error(transparent)]
+    TooLarge(#[from] ValueTooLarge),
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]

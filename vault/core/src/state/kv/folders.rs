@@ -12,7 +12,7 @@ use crate::state::State;
 impl Folder {
     fn overlaps(&self, names: &Names) -> bool {
         match self {
-            Self::Plain => !names.as_str().contains('/'),
+            Self::Plain => !names.is_path(),
             Self::Paths(prefix) => names.covers(prefix) || names.as_str().starts_with(prefix),
         }
     }
@@ -46,7 +46,7 @@ impl State {
         let mut keys: Vec<String> = Vec::new();
         // The patterns are sorted and disjoint, so each continues where the last one stopped.
         for names in rights.visible(Kind::Secret) {
-            if names.is_all() || names.as_str().contains('/') {
+            if names.is_all() || names.is_path() {
                 let after = keys.last().map_or(after, String::as_str).to_owned();
                 let room = limit.saturating_sub(keys.len());
                 keys.extend(self.keys_of(&names, prefix, &after).take(room).map(str::to_owned));
@@ -61,8 +61,7 @@ impl State {
         prefix: &'a str,
         after: &str,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        // The last candidate sorts after every plain name and before every path.
-        let first = Folded::of(prefix.max(names.prefix()).max("\0/"));
+        let first = Folded::first_path(prefix.max(names.prefix()));
         let seek = move |key: &str| {
             let past_contents = key.ends_with('/').then_some(char::MAX);
             let position = format!("{prefix}{key}{}", String::from_iter(past_contents));
