@@ -57,8 +57,8 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Secret(SecretCommand::Shared(command)) => {
             Box::pin(versioned::run(&host()?, Class::Secret, command)).await
         }
-        Command::Secret(SecretCommand::Undelete { prefix, references }) => {
-            Box::pin(versioned::trash::undelete(&host()?, prefix, &references)).await
+        Command::Secret(SecretCommand::Undelete { prefix, version, references }) => {
+            Box::pin(versioned::trash::undelete(&host()?, prefix, version, &references)).await
         }
         Command::Secret(SecretCommand::Mv(args)) => {
             Box::pin(versioned::transfer::run(&host()?, Transfer::Move, args)).await

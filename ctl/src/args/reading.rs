@@ -24,6 +24,9 @@ pub(crate) enum SecretCommand {
         /// Restore all deleted secrets whose names start with PREFIX
         #[arg(long, conflicts_with = "references", value_parser = NonEmptyStringValueParser::new())]
         prefix: Option<String>,
+        /// Restore this deleted version of a secret that still exists (requires 'remove')
+        #[arg(long, conflicts_with = "prefix", value_name = "NUMBER")]
+        version: Option<u32>,
         /// Name or full ID, as shown by 'ls --deleted'. A name selects the secret removed last
         #[arg(value_name = "NAME", required_unless_present = "prefix")]
         references: Vec<String>,

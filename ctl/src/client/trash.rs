@@ -1,8 +1,10 @@
 //! Calls that undelete, purge, rename and copy secrets.
 
+use coffer_core::kv;
 use coffer_core::secret::Class;
 use coffer_core::state::Transfer;
 use coffer_proto::v1;
+use coffer_proto::v1::kv_client::KvClient;
 
 use super::{CallError, Client, all_pages};
 
@@ -26,6 +28,12 @@ impl Client {
 
     pub(crate) async fn undelete_secrets(&self, references: Vec<String>) -> Result<(), CallError> {
         self.change(Class::Secret, "Undelete", v1::UndeleteSecretsRequest { references }).await
+    }
+
+    pub(crate) async fn undelete_version(&self, name: &str, number: u32) -> Result<(), CallError> {
+        let (path, mark) = (kv::path_of(name), v1::KvMark::Undelete.into());
+        let request = v1::KvMarkRequest { path, mark, versions: vec![number] };
+        self.request(KvClient::new(self.channel.clone()).mark(request)).await.map(drop)
     }
 
     pub(crate) async fn purge_secret(

@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 200, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -189,6 +189,8 @@ pub mod command {
         ReportVolumes(super::NodeVolumes),
         #[prost(message, tag = "180")]
         Cert(super::CertAction),
+        #[prost(message, tag = "200")]
+        Kv(super::KvAction),
         #[prost(message, tag = "165")]
         Acme(super::AcmeAction),
     }
@@ -2345,6 +2347,128 @@ pub struct Value {
     /// The number of tasks per service that read `pending` instead of `current`.
     #[prost(uint32, tag = "12")]
     pub canary: u32,
+    #[prost(message, optional, tag = "200")]
+    pub lifecycle: ::core::option::Option<Lifecycle>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Lifecycle {
+    #[prost(bool, tag = "1")]
+    pub cas_required: bool,
+    #[prost(uint64, tag = "2")]
+    pub delete_after_secs: u64,
+    /// When each version was or will be deleted.
+    #[prost(btree_map = "uint32, uint64", tag = "3")]
+    pub deleted: ::prost::alloc::collections::BTreeMap<u32, u64>,
+    /// When each destroyed version was created.
+    #[prost(btree_map = "uint32, uint64", tag = "4")]
+    pub destroyed: ::prost::alloc::collections::BTreeMap<u32, u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvMount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    #[prost(bool, tag = "4")]
+    pub cas_required: bool,
+    #[prost(uint64, tag = "5")]
+    pub delete_after_secs: u64,
+    #[prost(uint32, tag = "6")]
+    pub refresh_secs: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KvAction {
+    /// Absent for actions on a mount.
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<KvKey>,
+    #[prost(oneof = "kv_action::Action", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    pub action: ::core::option::Option<kv_action::Action>,
+}
+/// Nested message and enum types in `KvAction`.
+pub mod kv_action {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "2")]
+        Put(super::KvPut),
+        #[prost(message, tag = "3")]
+        Delete(super::KvNumbers),
+        #[prost(message, tag = "4")]
+        Undelete(super::KvNumbers),
+        #[prost(message, tag = "5")]
+        Destroy(super::KvNumbers),
+        #[prost(message, tag = "6")]
+        Configure(super::KvConfigure),
+        #[prost(bool, tag = "7")]
+        Remove(bool),
+        #[prost(message, tag = "8")]
+        ConfigureMount(super::KvMountChange),
+        #[prost(message, tag = "9")]
+        Unmount(super::KvUnmount),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvKey {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// The secret's version index. Absent if the action creates the secret.
+    #[prost(uint64, optional, tag = "3")]
+    pub seen: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvPut {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(message, optional, tag = "2")]
+    pub sealed: ::core::option::Option<Sealed>,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(int64, optional, tag = "4")]
+    pub cas: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvNumbers {
+    #[prost(uint32, repeated, tag = "1")]
+    pub numbers: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvRulesChange {
+    #[prost(uint32, optional, tag = "1")]
+    pub limit: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "2")]
+    pub cas_required: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "3")]
+    pub delete_after_secs: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KvConfigure {
+    #[prost(message, optional, tag = "1")]
+    pub rules: ::core::option::Option<KvRulesChange>,
+    #[prost(message, optional, tag = "2")]
+    pub labels: ::core::option::Option<Labels>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvMountChange {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_new: bool,
+    #[prost(string, optional, tag = "3")]
+    pub description: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "4")]
+    pub rules: ::core::option::Option<KvRulesChange>,
+    #[prost(uint32, optional, tag = "5")]
+    pub refresh_secs: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvUnmount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Move {
@@ -2694,7 +2818,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 165"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2753,6 +2877,8 @@ pub mod snapshot_record {
         CanaryAuthor(super::CanaryAuthor),
         #[prost(message, tag = "180")]
         Workload(super::WorkloadPart),
+        #[prost(message, tag = "200")]
+        Mount(super::KvMount),
         #[prost(message, tag = "165")]
         Acme(super::AcmePart),
     }

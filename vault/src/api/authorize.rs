@@ -339,7 +339,10 @@ async fn with_deadline<E>(
 /// longer.
 fn is_one_change(path: &str) -> bool {
     let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
-    matches!(service, Some(("Secrets" | "Kv" | "Mounts" | "Configs" | "Services" | "Nodes" | "Sessions", _)))
+    matches!(
+        service,
+        Some(("Secrets" | "Kv" | "Mounts" | "Configs" | "Services" | "Nodes" | "Sessions", _))
+    )
 }
 
 /// Determines the kind of caller. A local peer has already passed the socket's permission check.

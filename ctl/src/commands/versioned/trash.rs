@@ -59,9 +59,23 @@ pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Fail
 pub(crate) async fn undelete(
     host: &Host,
     prefix: Option<String>,
+    version: Option<u32>,
     references: &[String],
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
+    if let Some(number) = version {
+        for reference in references {
+            let secret = client.inspect_secret(Class::Secret, reference).await?;
+            if secret.versions.iter().all(|version| version.number != number) {
+                return Err(Failure::new(format_args!(
+                    "secret '{reference}' has no version {number}; see: coffer secret versions '{reference}'"
+                )));
+            }
+            client.undelete_version(&secret.spec().name, number).await?;
+            out::line(reference)?;
+        }
+        return Ok(());
+    }
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
