@@ -36,11 +36,15 @@ use coffer_storage::snapshot::read_records;
 use coffer_tests::disk::{FaultyDisk, Image};
 use prost::Message;
 
+mod vault;
+
+pub use vault::{vault_body, vault_path};
+
 /// A function that processes one fuzz input.
 pub type FuzzTarget = fn(&[u8]);
 
 /// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, FuzzTarget, &[&str]); 23] = [
+pub const ALL: [(&str, FuzzTarget, &[&str]); 25] = [
     ("acme_json", acme_json, &[]),
     ("acme_jws", acme_jws, &[]),
     ("audit", audit, &["audit-record"]),
@@ -63,6 +67,8 @@ pub const ALL: [(&str, FuzzTarget, &[&str]); 23] = [
     ("snapshot", snapshot, &["snapshot"]),
     ("strangers", strangers, &[]),
     ("template", template, &[]),
+    ("vault_body", vault_body, &[]),
+    ("vault_path", vault_path, &[]),
     ("workload", workload, &[]),
 ];
 
