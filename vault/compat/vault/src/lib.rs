@@ -15,6 +15,8 @@ mod params;
 mod pki;
 mod request;
 mod route;
+#[cfg(test)]
+mod tests;
 mod times;
 mod unsupported;
 
