@@ -9,6 +9,7 @@ mod acme;
 pub(crate) mod audit;
 mod backup;
 mod certificates;
+mod history;
 mod login;
 mod nodes;
 mod policy;

@@ -11,6 +11,7 @@ use coffer_core::name::{Target, VariableName, VariableNameError};
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::{FieldName, FieldsError};
 use coffer_core::service::{self, Grant, RawFileOptions};
+use coffer_core::words;
 
 /// A parsed `--secret` or `--config` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,12 +104,13 @@ fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
         variable: None,
         field: None,
     };
-    if text.contains(['=', ',']) {
-        text.split(',').try_for_each(|field| read_field(class, &mut request, field))?;
+    if text.contains(['=', ',']) && !is_path(text) {
+        words::split(text, '"', |one| one == ',')
+            .try_for_each(|field| read_field(class, &mut request, field))?;
     } else {
         text.clone_into(&mut request.source);
     }
-    if let Some((name, version)) = request.source.split_once('@') {
+    if let Some((name, version)) = split_version(&request.source) {
         if version.is_empty() {
             return Err(GrantError::VersionMissing(request.source));
         }
@@ -121,7 +123,7 @@ fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
         request.target = target_of(field)?;
     }
     if request.target.is_empty() {
-        request.target.clone_from(&request.source);
+        request.target = last_segment(&request.source);
     }
     Ok(request)
 }
@@ -141,6 +143,25 @@ fn read_field(class: Class, request: &mut GrantRequest, field: &str) -> Result<(
         _ => return Err(GrantError::UnknownField(class, key)),
     }
     Ok(())
+}
+
+/// Returns whether an argument starts with a path, rather than with `KEY=`.
+pub(crate) fn is_path(text: &str) -> bool {
+    text.split('=').next().is_some_and(|start| start.contains('/'))
+}
+
+/// Splits `NAME@VERSION`, or returns `None` if there is no version. A path may contain `@`, so its
+/// version follows the last `@` in its last segment.
+pub(crate) fn split_version(text: &str) -> Option<(&str, &str)> {
+    if !text.contains('/') {
+        return text.split_once('@');
+    }
+    text.rsplit_once('@').filter(|(name, version)| !name.ends_with('/') && !version.contains('/'))
+}
+
+/// Returns the default target for a whole secret or config.
+pub(crate) fn last_segment(name: &str) -> String {
+    name.rsplit('/').next().unwrap_or(name).to_owned()
 }
 
 /// Returns the default target for a field, which is its name.

@@ -21,11 +21,14 @@ pub(crate) enum ImportCommand {
     },
     /// Import each file in a directory as a secret
     #[command(
-        after_help = "Skips hidden files, subdirectories, and symlinks that point outside the directory.\n\nExamples:\n  coffer import dir --dry-run ./secrets\n  coffer import dir --label env=prod ./secrets"
+        after_help = "Skips hidden files, and symlinks that point outside the directory.\n\nExamples:\n  coffer import dir --dry-run ./secrets\n  coffer import dir --label env=prod ./secrets"
     )]
     Dir {
         #[command(flatten)]
         import: ImportArgs,
+        /// Also import subdirectories, naming each secret after its relative path
+        #[arg(short, long)]
+        recursive: bool,
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
@@ -36,7 +39,7 @@ pub(crate) enum ImportCommand {
     Docker(ImportDockerArgs),
     /// Import secrets from a Vault or OpenBao KV engine
     #[command(
-        after_help = "Each key becomes a separate secret, named after its path and key: 'password' in app/db becomes app-db-password.\nThe token is read from --token-file, VAULT_TOKEN or ~/.vault-token.\n\nExamples:\n  coffer import vault --dry-run app\n  coffer import vault --address https://vault:8200 --ca ca.pem app/db\n  coffer import vault --mount kv /      # import everything"
+        after_help = "Secrets keep their paths, fields, versions and metadata: app/db in the mount 'secret' becomes secret/app/db.\nThe token is read from --token-file, VAULT_TOKEN or ~/.vault-token.\n\nExamples:\n  coffer import vault --dry-run app\n  coffer import vault --address https://vault:8200 --ca ca.pem app/db\n  coffer import vault --mount kv /      # import everything"
     )]
     Vault(ImportVaultArgs),
 }

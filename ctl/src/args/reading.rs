@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use coffer_core::access::Names;
 use coffer_core::name::VariableName;
 use coffer_core::secret::fields::FieldName;
 
@@ -66,21 +67,25 @@ pub(crate) struct ReadSecretArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The command replaces the coffer process, so you get its exit code. The code is 126 if it cannot be run, or 127 if it is not found.\nChild processes inherit the variables, and other processes running as your user can read them.\n\nExample:\n  coffer exec --secret PGPASSWORD=shop-db -- psql -h db shop"
+    after_help = "The command replaces the coffer process, so you get its exit code. The code is 126 if it cannot be run, or 127 if it is not found.\nChild processes inherit the variables, and other processes running as your user can read them.\n\nExamples:\n  coffer exec --prefix prod/shop/ -- ./server      # prod/shop/api-key becomes API_KEY\n  coffer exec --secret PGPASSWORD=shop-db -- psql -h db shop"
 )]
 pub(crate) struct ExecArgs {
     /// Set an environment variable to a secret's value (repeatable). Append ,field=FIELD to use
     /// one field of a JSON object
-    #[arg(long = "secret", value_name = "VARIABLE=SECRET[@VERSION]", required = true)]
-    #[arg(value_parser = parse_variable)]
+    #[arg(long = "secret", value_name = "VARIABLE=SECRET[@VERSION]")]
+    #[arg(required_unless_present = "prefixes", value_parser = parse_variable)]
     pub(crate) variables: Vec<(VariableName, String)>,
+    /// Set a variable for each secret and field under a prefix, or for each field of one secret
+    /// (repeatable)
+    #[arg(long = "prefix", value_name = "PREFIX", value_parser = parse_prefix)]
+    pub(crate) prefixes: Vec<Names>,
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The output is an age-encrypted tar archive with one file per secret, holding its current value. To keep labels and older versions too, use 'coffer backup save'.\n\nExamples:\n  coffer export --recipient age1... -o shop.tar.age --filter name=shop-\n  age -d -i key.txt shop.tar.age | tar -x -C DIR && coffer import dir DIR"
+    after_help = "The output is an age-encrypted tar archive with one file per secret, holding its current value. To keep labels and older versions too, use 'coffer backup save'.\n\nExamples:\n  coffer export --recipient age1... -o shop.tar.age --filter name=shop-\n  age -d -i key.txt shop.tar.age | tar -x -C DIR && coffer import dir --recursive DIR"
 )]
 pub(crate) struct ExportArgs {
     /// Public age key to encrypt to (repeatable)
@@ -106,10 +111,22 @@ enum ParseSecretRefError {
         "expected VARIABLE=SECRET, as in DB_PASSWORD=shop-db; variable names may contain letters, digits and '_'"
     )]
     Variable,
+    #[error("expected a prefix such as prod/shop/ or shop-, or the name of one secret")]
+    Prefix,
+}
+
+/// Parses a prefix into a pattern, so that `prod/shop` cannot select `prod/shopping`.
+fn parse_prefix(text: &str) -> Result<Names, ParseSecretRefError> {
+    let names = Names::parse(&format!("{text}*")).or_else(|_| Names::parse(text));
+    names.ok().filter(|names| !names.is_all()).ok_or(ParseSecretRefError::Prefix)
 }
 
 fn parse_version(text: &str) -> Result<String, ParseSecretRefError> {
-    let has_parts = text.split('@').all(|part| !part.is_empty());
+    let has_parts = if text.contains('/') {
+        !text.ends_with('@')
+    } else {
+        text.split('@').all(|part| !part.is_empty())
+    };
     has_parts.then(|| text.to_owned()).ok_or(ParseSecretRefError::Version)
 }
 

@@ -35,6 +35,8 @@ pub(crate) enum ValueCommand {
         after_help = "Example:\n  coffer secret ls -f label=env=prod"
     )]
     Ls {
+        /// Only list names with this prefix, such as 'prod/shop/' (same as --filter name=PREFIX)
+        prefix: Option<String>,
         /// List removed secrets that can still be undeleted
         #[arg(long)]
         deleted: bool,

@@ -5,7 +5,8 @@ use coffer_core::name::SecretName;
 use coffer_proto::v1;
 use coffer_proto::v1::secrets_client::SecretsClient;
 
-use super::{CallError, Client, invalid_response};
+use super::{CallError, Client, RejectionKind, invalid_response};
+use crate::grant;
 use crate::limits::READ_BATCH_MAX;
 use crate::plaintext::Plaintext;
 
@@ -23,7 +24,7 @@ impl Client {
     /// Returns as many values as fit in one response, and always at least one.
     pub(crate) async fn read_batch(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
         let one = |typed: &String| {
-            let (reference, version) = typed.split_once('@').unwrap_or((typed, ""));
+            let (reference, version) = grant::split_version(typed).unwrap_or((typed, ""));
             v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
         };
         let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
@@ -44,9 +45,24 @@ impl Client {
         checked.collect()
     }
 
+    /// Reads all of `wanted`, in as many calls as necessary.
+    pub(crate) async fn read_all(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+        let mut values = Vec::new();
+        while let Some(rest) = wanted.get(values.len()..).filter(|rest| !rest.is_empty()) {
+            values.extend(self.read_batch(rest).await?);
+        }
+        Ok(values)
+    }
+
     /// Reads one secret, given as `NAME` or `NAME@VERSION`.
     pub(crate) async fn read_secret(&self, typed: &str) -> Result<ReadSecret, CallError> {
-        let read = self.read_batch(&[typed.to_owned()]).await?.pop();
-        Ok(read.expect("a response has at least one value"))
+        let mut read = self.read_batch(&[typed.to_owned()]).await;
+        if let Err(CallError::Refused { message, refusal: RejectionKind::NotFound }) = &mut read
+            && grant::split_version(typed)
+                .is_some_and(|(name, version)| name.contains('/') && version != "current")
+        {
+            message.push_str("; if the '@' is part of the path, append @current");
+        }
+        Ok(read?.pop().expect("a response has at least one value"))
     }
 }

@@ -20,6 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const BASH: &str = r#"_coffer() {
   local IFS=$'\n'
   COMPREPLY=($(coffer complete -- "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null))
+  COMPREPLY=("${COMPREPLY[@]// /\\ }")
 }
 complete -o default -F _coffer coffer
 "#;
@@ -49,11 +50,11 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
 /// Prints the completions for the last word of a command line. Object names are offered only if the
 /// cluster is reachable.
 pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failure> {
-    let begun = typed.last().map_or("", String::as_str);
+    let begun = &typed.last().map_or_else(String::new, |word| word.replace("\\ ", " "));
     let words = match complete::next(&args::command(), typed) {
         Completion::Words(words) => words,
         Completion::Names(kind) => {
-            timeout(TIMEOUT, names(host, kind)).await.unwrap_or(Ok(Vec::new()))?
+            timeout(TIMEOUT, names(host, kind, begun)).await.unwrap_or(Ok(Vec::new()))?
         }
         Completion::Other => Vec::new(),
     };
@@ -61,13 +62,13 @@ pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failur
     Ok(out::text(fitting.map(|word| word + "\n").collect::<String>())?)
 }
 
-async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
+async fn names(host: &Host, kind: Kind, begun: &str) -> Result<Vec<String>, Failure> {
     // The certificate calls do not support stale reads.
     let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
     let client = Client::connect(&host.reading(consistency)).await?;
     let values = async |class| {
-        let found = client.list_secrets(class, Vec::new()).await?;
+        let found = client.list_secrets(class, vec![("name".to_owned(), begun.to_owned())]).await?;
         Ok(found.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
     };
     match kind {

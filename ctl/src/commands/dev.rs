@@ -4,6 +4,7 @@ mod daemon;
 mod demo;
 mod dev_dir;
 
+use coffer_core::words::quoted;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -110,16 +111,6 @@ fn path_to_add() -> Option<String> {
     }
 }
 
-/// Quotes `word` for a shell if necessary.
-fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-:@+,=".contains(letter);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
-}
-
 impl DevError {
     fn dev_dir(parent: &Path, error: &io::Error) -> Self {
         Self::CreateDir { parent: parent.to_owned(), reason: crate::human::os_error(error) }
@@ -131,21 +122,5 @@ impl DevError {
             None => "there is no socket".to_owned(),
         };
         Self::NotReady { secs, reason, last_lines }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn words_are_quoted_only_when_needed() {
-        for (word, expected) in [
-            ("unix:///tmp/a-1/coffer.sock", "unix:///tmp/a-1/coffer.sock"),
-            ("/a b", "'/a b'"),
-            ("it's", "'it'\\''s'"),
-        ] {
-            assert_eq!(quoted(word), expected, "{word}");
-        }
     }
 }

@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 
 use age::{Encryptor, Recipient, x25519};
+use coffer_core::name::Folded;
 use coffer_core::secret::Class;
 
 use crate::args::ExportArgs;
@@ -17,6 +18,8 @@ use crate::{clock, out, private_file};
 
 /// The tar block size. Entries are padded to whole blocks, and two empty blocks end the archive.
 const BLOCK_BYTES: usize = 512;
+/// The room for a name in a tar header. A longer name goes into an entry of its own.
+const HEADER_NAME_BYTES: usize = 100;
 
 /// An error from `coffer export`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,7 +53,7 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     let mut names = args.names;
     if names.is_empty() {
         let listed = client.list_secrets(Class::Secret, args.filters).await?;
-        names = listed.into_iter().map(|secret| secret.spec.unwrap_or_default().name).collect();
+        names = super::read::current_versions(&listed);
     }
     if names.is_empty() {
         return Err(ExportError::Nothing.into());
@@ -87,6 +90,14 @@ async fn seal(
     }
     archive.write_all(&[0; 2 * BLOCK_BYTES])?;
     archive.finish()?;
+    for name in &done {
+        let folder = Folded::of(&format!("{name}/"));
+        if done.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {
+            out::error_line(format_args!(
+                "{name} is both a secret and a folder, so extract it separately with 'tar -xO --no-recursion'"
+            ));
+        }
+    }
     if has_objects {
         out::error_line(
             "secrets with fields were exported as JSON; restore them with 'coffer secret create --json'",
@@ -98,10 +109,29 @@ async fn seal(
 /// Appends one secret to the archive. This avoids `tar::Builder`, which copies values into its own
 /// buffer and writes the end-of-archive marker on drop, making a failed export look complete.
 fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
-    let value = read.value.expose();
-    let mut header = tar::Header::new_ustar();
-    header.set_path(read.name.as_str())?;
-    header.set_entry_type(tar::EntryType::Regular);
+    let name = read.name.as_str();
+    if name.len() > HEADER_NAME_BYTES {
+        append_entry(
+            archive,
+            tar::EntryType::GNULongName,
+            "././@LongLink",
+            format!("{name}\0").as_bytes(),
+        )?;
+    }
+    append_entry(archive, tar::EntryType::Regular, name, read.value.expose())
+}
+
+fn append_entry(
+    archive: &mut impl Write,
+    kind: tar::EntryType,
+    name: &str,
+    value: &[u8],
+) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    for (slot, byte) in header.as_old_mut().name.iter_mut().zip(name.bytes()) {
+        *slot = byte;
+    }
+    header.set_entry_type(kind);
     header.set_size(u64::try_from(value.len()).map_err(io::Error::other)?);
     header.set_mode(0o600);
     header.set_uid(0);
@@ -111,4 +141,27 @@ fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
     archive.write_all(header.as_bytes())?;
     archive.write_all(value)?;
     archive.write_all(&vec![0; value.len().next_multiple_of(BLOCK_BYTES) - value.len()])
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::name::SecretName;
+
+    use super::*;
+    use crate::plaintext::Plaintext;
+
+    #[test]
+    fn archive_keeps_paths_of_any_length() {
+        let names = ["a/".repeat(49) + "bb", "a/".repeat(50) + "b", "\u{e4}/".repeat(341) + "b"];
+        let mut bytes = Vec::new();
+        for name in &names {
+            let (name, value) = (SecretName::parse(name).unwrap(), Plaintext::sample("x"));
+            append(&mut bytes, &ReadSecret { name, version_index: 0, value, is_object: false })
+                .unwrap();
+        }
+        let mut archive = tar::Archive::new(bytes.as_slice());
+        let found =
+            archive.entries().unwrap().map(|entry| entry.unwrap().path_bytes().into_owned());
+        assert!(found.eq(names.map(String::into_bytes)));
+    }
 }

@@ -9,8 +9,10 @@ mod docker;
 mod dotenv;
 mod engine;
 mod env;
+mod history;
 mod json;
 mod kv;
+mod metadata;
 mod one_time_service;
 mod report;
 mod server;
@@ -29,8 +31,8 @@ use crate::plaintext::{Plaintext, ReadError};
 pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failure> {
     match command {
         ImportCommand::Env { import, file } => Box::pin(env::import(host, &import, &file)).await,
-        ImportCommand::Dir { import, directory } => {
-            Box::pin(dir::import(host, &import, &directory)).await
+        ImportCommand::Dir { import, recursive, directory } => {
+            Box::pin(dir::import(host, &import, &directory, recursive)).await
         }
         ImportCommand::Docker(args) => Box::pin(docker::import(host, &args)).await,
         ImportCommand::Vault(args) => Box::pin(vault::import(host, &args)).await,

@@ -1,18 +1,24 @@
 //! `coffer secret read` and `coffer exec`: deliver values to a pipe, a file or a local command.
 
+mod prefix;
+
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use coffer_core::name::VariableName;
 use coffer_core::secret::fields::{self, FieldName, FieldsError};
+use coffer_proto::v1;
 
 use crate::args::{ExecArgs, ReadSecretArgs};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
+use crate::plaintext::Plaintext;
 use crate::{grant, out, private_file};
 
 /// The exit codes that shells use for a command that cannot be run or is not found.
@@ -36,6 +42,16 @@ enum DeliveryError {
         "the value of {0} contains a NUL byte and cannot be an environment variable; use 'coffer secret read {0} -o FILE'"
     )]
     ZeroByte(String),
+    #[error("both {1} and {2} would set the variable {0}; rename one, or use a longer prefix")]
+    Collision(VariableName, String, String),
+}
+
+/// An environment variable for `coffer exec`.
+struct Variable {
+    name: VariableName,
+    /// The secret or field that the value comes from, for error messages.
+    source: String,
+    value: Plaintext,
 }
 
 /// Writes a secret's value to a file or standard output. The check for a terminal happens before
@@ -69,26 +85,49 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     }
     let (secrets, fields): (Vec<_>, Vec<_>) =
         secrets.iter().map(|typed| parse_selection(typed)).collect::<Result<_, _>>()?;
-    let (client, mut values) = (Client::connect(host).await?, Vec::new());
-    while let Some(rest) = secrets.get(values.len()..).filter(|rest| !rest.is_empty()) {
-        values.extend(client.read_batch(rest).await?);
+    let (client, mut all) = (Client::connect(host).await?, Vec::new());
+    for names in &args.prefixes {
+        all.extend(prefix::variables(&client, names).await?);
     }
-    for (read, field) in values.iter_mut().zip(&fields) {
-        select(read, field.as_ref())?;
-    }
-    if let Some(read) = values.iter().find(|read| read.value.expose().contains(&0)) {
-        return Err(DeliveryError::ZeroByte(read.name.as_str().to_owned()).into());
+    let values = client.read_all(&secrets).await?;
+    for ((name, mut read), field) in variables.into_iter().zip(values).zip(&fields) {
+        select(&mut read, field.as_ref())?;
+        all.push(Variable { name, source: read.name.to_string(), value: read.value });
     }
     let (program, words) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);
-    for (variable, read) in variables.iter().zip(&values) {
-        command.env(variable.as_str(), OsStr::from_bytes(read.value.expose()));
-    }
+    set_variables(&mut command, &all)?;
     let error = command.args(words).exec();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let failure =
         Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
     Err(failure.with_code(if is_missing { CODE_NOT_FOUND } else { CODE_CANNOT_RUN }))
+}
+
+/// Returns a reference to the current version of each secret, and warns about those without one.
+pub(super) fn current_versions(listed: &[v1::Value]) -> Vec<String> {
+    let (skipped, readable): (Vec<_>, Vec<_>) = listed.iter().partition(|one| one.is_unreadable);
+    for secret in skipped {
+        out::error_line(format_args!(
+            "skipping {}, which has no current value",
+            secret.spec().name
+        ));
+    }
+    readable.iter().map(|secret| format!("{}@current", secret.spec().name)).collect()
+}
+
+fn set_variables(command: &mut Command, variables: &[Variable]) -> Result<(), DeliveryError> {
+    let mut sources = BTreeMap::new();
+    for Variable { name, source, value } in variables {
+        if let Some(other) = sources.insert(name.as_str(), source) {
+            return Err(DeliveryError::Collision(name.clone(), other.clone(), source.clone()));
+        }
+        if value.expose().contains(&0) {
+            return Err(DeliveryError::ZeroByte(source.clone()));
+        }
+        command.env(name.as_str(), OsStr::from_bytes(value.expose()));
+    }
+    Ok(())
 }
 
 /// Parses `SECRET[@VERSION][,field=FIELD]`.

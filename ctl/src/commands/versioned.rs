@@ -64,10 +64,12 @@ pub(crate) enum VersionedError {
 pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Result<(), Failure> {
     match command {
         ValueCommand::Create(args) => create(host, class, args).await,
-        ValueCommand::Ls { deleted: true, filters, list, read } => {
+        ValueCommand::Ls { deleted: true, prefix, mut filters, list, read } => {
+            filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
             trash::list(&host.reading(read), class, filters, &list).await
         }
-        ValueCommand::Ls { deleted: false, filters, list, read } => {
+        ValueCommand::Ls { deleted: false, prefix, mut filters, list, read } => {
+            filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
             list::list(&host.reading(read), class, filters, &list).await
         }
         ValueCommand::Inspect { pretty, format, read, references } => {

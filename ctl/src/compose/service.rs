@@ -461,7 +461,7 @@ fn grants(
         let field = node.member("field").map(|one| one.parsed(FieldName::parse)).transpose()?;
         let target = match (text("target")?, &field) {
             (None, Some(field)) => grant::target_of(field).map_err(|error| node.refused(error))?,
-            (target, _) => target.unwrap_or(key),
+            (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
         };
         Ok(GrantRequest {
             source: value.name.clone(),

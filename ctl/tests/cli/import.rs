@@ -123,12 +123,19 @@ fn dir_import_creates_one_secret_per_file() {
     let lines = ".hidden||skipped|a hidden file\nechoed|echoed|created|it ends with a newline, which was kept\nkey|key|created|\nlink||skipped|a symlink that points outside the directory\nmore||skipped|a directory: import it separately\nnone|none|skipped|it is empty\n";
     assert_eq!(fake.run(&["import", "dir", "--format", LINES, &folder], b""), printed(lines));
     assert_eq!(fake.state().secrets["echoed"].values[&1], b"b\n");
+    scratch.file("more/key", b"d");
+    assert_eq!(fake.run(&["import", "dir", "--recursive", &folder], b"").stderr, "");
+    assert_eq!(fake.state().secrets["more/key"].values[&1], b"d");
 }
 
 const KV: &[Page] = &[
     ("/v1/sys/internal/ui/mounts/kv", 200, r#"{"data":{"type":"kv","options":{"version":"2"}}}"#),
     ("/v1/kv/metadata/app/?list=true", 200, r#"{"data":{"keys":["db","old","sub/"]}}"#),
     ("/v1/kv/metadata/app/sub/?list=true", 200, r#"{"data":{"keys":["x"]}}"#),
+    ("/v1/kv/config", 200, r#"{"data":{}}"#),
+    ("/v1/kv/metadata/app/db", 403, ""),
+    ("/v1/kv/metadata/app/old", 403, ""),
+    ("/v1/kv/metadata/app/sub/x", 403, ""),
     ("/v1/kv/data/app/db", 200, r#"{"data":{"data":{"password":"p\n","port":1},"metadata":{}}}"#),
     ("/v1/kv/data/app/old", 404, r#"{"data":{"data":null,"metadata":{"destroyed":false}}}"#),
     ("/v1/kv/data/app/sub/x", 403, r#"{"errors":["permission denied"]}"#),
@@ -138,19 +145,18 @@ const KV: &[Page] = &[
 ];
 
 #[test]
-fn vault_import_creates_one_secret_per_key() {
+fn vault_import_without_metadata_copies_current_objects() {
     let fake = Fake::start();
     let (address, asked) = serve(KV);
     let import = |mount: &str, path: &str| {
         let place = ["--address", &address, "--token-file", "-", "--mount", mount, path];
         fake.run(&[&["import", "vault", "--format", LINES][..], &place].concat(), b"t0k\n")
     };
-    let lines = "app/db password|app-db-password|created|\napp/db port|app-db-port|created|not a string: imported as raw JSON\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
+    let lines = "app/db|kv/app/db|created|current value only: the token may not read its metadata\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
     assert_eq!(import("kv", "app"), one_failed(lines));
-    assert_eq!(import("first", "db"), printed("db password|db-password|created|\n"));
+    assert_eq!(import("first", "db"), printed("db|first/db|created|\n"));
     let state = fake.state();
-    assert_eq!(state.secrets["app-db-password"].values[&1], b"p\n");
-    assert_eq!(state.secrets["app-db-port"].values[&1], b"1");
+    assert_eq!(state.secrets["kv/app/db"].values[&1], br#"{"password":"p\n","port":1}"#);
     drop(state);
     let missing = import("kv", "kv/app").stderr;
     assert!(missing.starts_with("there is nothing to import in kv/kv/app"), "{missing}");

@@ -2428,6 +2428,18 @@ pub struct KvPut {
     pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     #[prost(int64, optional, tag = "4")]
     pub cas: ::core::option::Option<i64>,
+    /// Set for an imported version.
+    #[prost(message, optional, tag = "210")]
+    pub origin: ::core::option::Option<KvOrigin>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KvOrigin {
+    #[prost(uint64, tag = "1")]
+    pub created_at: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub deleted_at: ::core::option::Option<u64>,
+    #[prost(bool, tag = "3")]
+    pub is_destroyed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KvNumbers {

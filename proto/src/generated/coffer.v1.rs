@@ -3555,6 +3555,9 @@ pub struct Value {
     /// The number of the version that tasks read.
     #[prost(uint32, tag = "6")]
     pub current: u32,
+    /// Whether the current version is missing, deleted or destroyed. Set only in a list response.
+    #[prost(bool, tag = "210")]
+    pub is_unreadable: bool,
     /// Oldest first. Set only when a single object is requested.
     #[prost(message, repeated, tag = "7")]
     pub versions: ::prost::alloc::vec::Vec<Version>,
@@ -3673,10 +3676,13 @@ pub struct ListValuesRequest {
     pub after: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub filters: ::prost::alloc::vec::Vec<Filter>,
+    /// Leaves out the objects whose names are paths.
+    #[prost(bool, tag = "210")]
+    pub plain_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListValuesResponse {
-    /// Ordered by name, ignoring case.
+    /// Plain names come first, ordered without regard to case, and then paths, ordered by bytes.
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<Value>,
     /// Empty on the last page.
@@ -14503,6 +14509,11 @@ pub struct KvPutRequest {
     /// nothing is written and the response describes it.
     #[prost(bool, tag = "4")]
     pub merge: bool,
+    /// For an import, the number and times that the version has in the other store. The number must
+    /// be higher than any used before. If `is_destroyed` is set, `data` is discarded. A version that
+    /// is destroyed or has a deletion time also requires the right to remove the secret.
+    #[prost(message, optional, tag = "210")]
+    pub origin: ::core::option::Option<KvVersion>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KvValue {

@@ -34,7 +34,7 @@ fn secret_names_follow_swarm_rules() {
     let daemon = node.start_cluster();
     let before = contents(&node);
     let too_long = "n".repeat(65);
-    for name in ["a/b", "a b", "-a", "a-", ".a", "_", "a\n", "\u{e9}", "a:b", too_long.as_str()] {
+    for name in ["a\\b", "a b", "-a", "a-", ".a", "_", "a\n", "\u{e9}", "a:b", too_long.as_str()] {
         let run = node.coffer_reading(&["secret", "create", "--", name, "-"], b"value");
         run.refused_by_daemon(BAD_NAME);
     }

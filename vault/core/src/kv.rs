@@ -15,6 +15,7 @@ use crate::name::SecretName;
 use crate::secret::fields::{self, Form};
 use crate::secret::lifecycle::WriteRules;
 use crate::secret::{Version, VersionLimit, Versioned};
+use crate::time::Timestamp;
 
 /// The maximum number of mounts that have settings.
 pub const MOUNTS_MAX: usize = 1_000;
@@ -212,6 +213,16 @@ pub struct Put {
     pub form: Form,
     /// The number that the current version must have, where 0 means that there is none.
     pub cas: Option<i64>,
+    /// Set for an imported version, whose number may skip ahead.
+    pub origin: Option<Origin>,
+}
+
+/// The times and state that an imported version has in the store that it comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    pub created_at: Timestamp,
+    pub deleted_at: Option<Timestamp>,
+    pub is_destroyed: bool,
 }
 
 /// A change to the status of versions.

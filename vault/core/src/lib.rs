@@ -36,4 +36,5 @@ pub mod state;
 pub mod template;
 pub mod time;
 pub mod token_bucket;
+pub mod words;
 pub mod workload;

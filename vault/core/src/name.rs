@@ -148,6 +148,10 @@ impl Folded {
         Self { is_path: true, text: prefix.into() }
     }
 
+    pub fn is_path(&self) -> bool {
+        self.is_path
+    }
+
     /// Returns whether this name starts with `prefix`, and both are paths or both are plain.
     pub fn starts_with(&self, prefix: &Self) -> bool {
         self.is_path == prefix.is_path && self.text.starts_with(&*prefix.text)

@@ -86,7 +86,7 @@ impl VersionLimit {
     /// The highest allowed limit.
     pub(crate) const MAX: Self = Self(100);
     /// The limit for a path that has none set. It is the same as in Vault.
-    pub(crate) const OF_PATHS: Self = Self(10);
+    pub const OF_PATHS: Self = Self(10);
 
     /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
@@ -272,13 +272,18 @@ impl Versioned {
         let versions =
             self.versions.iter().map(|version| version_bytes(&version.sealed, &version.form));
         let lifecycle = self.versions.lifecycle().map(lifecycle::Lifecycle::memory_bytes);
-        versions.chain(lifecycle).fold(object_bytes(&self.labels), u64::saturating_add)
+        versions.chain(lifecycle).fold(object_bytes(&self.name, &self.labels), u64::saturating_add)
     }
 }
 
 /// Estimates the memory usage of an object, excluding its versions.
-pub(crate) fn object_bytes(labels: &Labels) -> u64 {
-    labels.memory_bytes().saturating_add(500)
+pub(crate) fn object_bytes(name: &SecretName, labels: &Labels) -> u64 {
+    // The fixed part includes room for a plain name.
+    let path = if name.is_path() { name.as_str().len() } else { 0 };
+    labels
+        .memory_bytes()
+        .saturating_add(u64::try_from(path).unwrap_or(u64::MAX))
+        .saturating_add(500)
 }
 
 /// Estimates the memory usage of one version.

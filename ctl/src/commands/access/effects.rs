@@ -1,5 +1,6 @@
 //! Text and JSON formatting of gained and lost permissions.
 
+use coffer_core::words::quoted;
 use serde_json::{Value, json};
 
 use super::display;
@@ -53,7 +54,7 @@ pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
     let rest = match effect.names.trim_end_matches('*') {
         _ if usize::try_from(sample.count) == Ok(sample.first.len()) => String::new(),
         "" => "; to list them: coffer secret ls".to_owned(),
-        prefix => format!("; to list them: coffer secret ls --filter name={prefix}"),
+        prefix => format!("; to list them: coffer secret ls --filter name={}", quoted(prefix)),
     };
     Some(format!("\n  {}{}{rest}", effect.names, objects(effect)))
 }

@@ -89,7 +89,8 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
     if format.is_json() {
         return Ok(out::line(json!({ "Scope": scope, "Statements": lines }))?);
     }
-    let scope = scope.iter().map(|names| format!("scope {names}"));
+    let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<Vec<_>, _>>()?;
+    let scope = scope.iter().map(|names| format!("scope {}", names.word()));
     Ok(scope.chain(lines).try_for_each(out::line)?)
 }
 

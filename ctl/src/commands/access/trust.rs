@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{IssuerKind, JwtLogin, Kind, Names, Verb};
+use coffer_core::words::quoted;
 use zeroize::Zeroizing;
 
 use super::{confirm_all_names, display, issuers, match_summary};
@@ -118,7 +119,9 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     };
     let work = match role {
         Some(role) if !role.has(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
-        Some(_) | None => format!("coffer exec --secret VALUE={secret} -- ./your-command"),
+        Some(_) | None => {
+            format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
+        }
     };
     let job = job(&added, &issuer.kind, &login, name.as_str(), &work);
     Ok(out::line(format_args!(

@@ -1,5 +1,6 @@
 //! `coffer audit reads`: summarizes who read a value, with one line per reader and version.
 
+use coffer_core::name::Folded;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record;
@@ -66,7 +67,7 @@ pub(super) async fn summarize(
 impl Summary {
     fn add(&mut self, one: &AuditRecord, wanted: &[String]) {
         let is_wanted =
-            |text: &String| wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(text));
+            |text: &String| wanted.iter().any(|wanted| Folded::of(wanted) == Folded::of(text));
         // A secret that was queried by an old name is listed under its current one.
         let is_alone = one.objects.len() == 1;
         let objects = one

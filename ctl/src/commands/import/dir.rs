@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use coffer_core::secret::Class;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
@@ -35,14 +35,19 @@ enum EntryError {
 }
 
 /// Imports each file in the directory. A file that fails does not stop the others.
-pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Result<(), Failure> {
+pub(super) async fn import(
+    host: &Host,
+    args: &ImportArgs,
+    path: &Path,
+    is_recursive: bool,
+) -> Result<(), Failure> {
     let shown = path.display().to_string();
     let unreadable = |error: io::Error| {
         let (folder, reason) = (shown.clone(), os_error(&error));
         DirError::Unreadable { folder, reason }
     };
     let folder = File::open(path).map_err(unreadable)?;
-    let names = names_in(path).map_err(unreadable)?;
+    let names = names_in(path, is_recursive).map_err(unreadable)?;
     if names.len() > IMPORT_MAX {
         return Err(DirError::TooMany(shown).into());
     }
@@ -71,18 +76,35 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
 
 /// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
 /// enough to detect that there are too many.
-fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
-    let entries = fs::read_dir(path)?.take(IMPORT_MAX + 1);
-    let mut names: Vec<OsString> =
-        entries.map(|entry| entry.map(|entry| entry.file_name())).collect::<io::Result<_>>()?;
+fn names_in(path: &Path, is_recursive: bool) -> io::Result<Vec<OsString>> {
+    let (mut names, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(path.join(&folder))? {
+            if names.len() > IMPORT_MAX {
+                return Ok(names);
+            }
+            let entry = entry?;
+            let name = folder.join(entry.file_name());
+            // `file_type` does not follow symlinks, so the walk cannot loop or leave the directory.
+            if is_recursive && entry.file_type()?.is_dir() && !is_hidden(&name) {
+                folders.push(name);
+            } else {
+                names.push(name.into_os_string());
+            }
+        }
+    }
     names.sort();
     Ok(names)
+}
+
+fn is_hidden(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
 }
 
 /// Opens a regular file in the directory. Symlinks are followed if they stay inside the directory,
 /// because mounted secret volumes often consist of such links.
 fn open(folder: &File, name: &OsStr) -> Result<File, EntryError> {
-    if name.as_encoded_bytes().starts_with(b".") {
+    if is_hidden(Path::new(name)) {
         return Err(EntryError::Skipped("a hidden file"));
     }
     // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
@@ -141,7 +163,7 @@ mod tests {
         ] {
             assert_eq!(read(name), expected, "{name}");
         }
-        assert_eq!(names_in(&path).unwrap().len(), 6);
+        assert_eq!(names_in(&path, false).unwrap().len(), 6);
         fs::remove_dir_all(&path).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Request paths, response parsing and name mapping for versions 1 and 2 of the Vault and OpenBao
+//! Request paths and response parsing for versions 1 and 2 of the Vault and OpenBao
 //! KV engine. Does no I/O.
 
 use coffer_http::quoted;
@@ -10,7 +10,7 @@ use super::json;
 /// A KV engine's mount path and version.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mount {
-    path: String,
+    pub(super) path: String,
     layout: KvVersion,
 }
 
@@ -35,17 +35,10 @@ pub(super) enum KvError {
 
 /// The contents of a KV path.
 pub(super) enum Secret {
-    Keys(Vec<Key>),
+    /// The text of a JSON object.
+    Object(Zeroizing<String>),
     /// The value was deleted or destroyed. The string says which, for the import report.
     Gone(&'static str),
-}
-
-/// One key-value pair in a Vault secret.
-pub(super) struct Key {
-    pub(super) name: String,
-    pub(super) value: Zeroizing<String>,
-    /// Whether the value is non-string JSON, such as a number or a list.
-    pub(super) is_json: bool,
 }
 
 impl Mount {
@@ -78,6 +71,12 @@ impl Mount {
         format!("/v1/{}{part}/{}?list=true", quoted(&self.path), quoted(folder))
     }
 
+    /// Returns the API path of an endpoint that only KV version 2 has, or `None` for version 1.
+    pub(super) fn versioned(&self, endpoint: &str) -> Option<String> {
+        (self.layout == KvVersion::Versioned)
+            .then(|| format!("/v1/{}/{}", quoted(&self.path), quoted(endpoint)))
+    }
+
     /// Returns the API path that reads a secret.
     pub(super) fn read(&self, secret: &str) -> String {
         let part = match self.layout {
@@ -91,7 +90,7 @@ impl Mount {
     pub(super) fn secret(&self, answer: &str) -> Option<Secret> {
         let data = json::member(answer, "data")?;
         match self.layout {
-            KvVersion::Plain => keys(data).map(Secret::Keys),
+            KvVersion::Plain => object(data),
             KvVersion::Versioned => match json::member(data, "data")? {
                 "null" => {
                     let metadata = json::member(data, "metadata")?;
@@ -99,23 +98,14 @@ impl Mount {
                     let reason = if is_destroyed { "it was destroyed" } else { "it was deleted" };
                     Some(Secret::Gone(reason))
                 }
-                current => keys(current).map(Secret::Keys),
+                current => object(current),
             },
         }
     }
 }
 
-fn keys(object: &str) -> Option<Vec<Key>> {
-    let key = |(name, written): (&str, &str)| {
-        let is_json = !written.starts_with('"') && written != "null";
-        let value = match written {
-            "null" => Zeroizing::new(String::new()),
-            _ if is_json => Zeroizing::new(written.to_owned()),
-            _ => json::text(written)?,
-        };
-        Some(Key { name: json::text(name)?.to_string(), value, is_json })
-    };
-    json::members(object)?.into_iter().map(key).collect()
+fn object(text: &str) -> Option<Secret> {
+    text.starts_with('{').then(|| Secret::Object(Zeroizing::new(text.to_owned())))
 }
 
 /// Parses a list response. Directory names end with a slash.
@@ -134,16 +124,6 @@ pub(super) fn error_message(answer: &str) -> Option<String> {
     (!words.is_empty()).then(|| words.join(" "))
 }
 
-/// Builds a Coffer secret name from a path and a key, replacing invalid characters with `-`.
-pub(super) fn name_of(secret: &str, key: &str) -> String {
-    let letter = |letter: char| {
-        let is_fine = letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-        if is_fine { letter } else { '-' }
-    };
-    let name: String = secret.chars().chain(['-']).chain(key.chars()).map(letter).collect();
-    name.trim_matches(|end: char| !end.is_ascii_alphanumeric()).to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use std::fmt::{Debug, Display};
@@ -152,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    assert_not_impl_any!(Key: Debug, Display, Clone, PartialEq);
+    assert_not_impl_any!(Secret: Debug, Display, Clone, PartialEq);
 
     const PLAIN: &str = r#"{"data":{"type":"kv","path":"kv/","options":null}}"#;
     const VERSIONED: &str = r#"{"data":{"type":"kv","path":"kv/","options":{"version":"2"}}}"#;
@@ -177,28 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn parses_keys_from_read_response() {
+    fn read_response_keeps_the_object_verbatim() {
         let data = r#"{"user":"a","pass":"b\n\u003c","port":5432,"big":1e400,"on":true,"more":{"x":["y"]},"none":null}"#;
         let versioned = format!(
             r#"{{"request_id":"r","data":{{"data":{data},"metadata":{{"destroyed":false,"version":3}}}}}}"#
         );
         let plain = format!(r#"{{"lease_duration":2764800,"data":{data},"auth":null}}"#);
         for (kind, answer) in [(PLAIN, plain), (VERSIONED, versioned)] {
-            let Some(Secret::Keys(keys)) = mount(kind).secret(&answer) else { panic!("{answer}") };
-            let keys: Vec<_> = keys
-                .iter()
-                .map(|key| (key.name.as_str(), key.value.as_str(), key.is_json))
-                .collect();
-            let expected = [
-                ("user", "a", false),
-                ("pass", "b\n<", false),
-                ("port", "5432", true),
-                ("big", "1e400", true),
-                ("on", "true", true),
-                ("more", r#"{"x":["y"]}"#, true),
-                ("none", "", false),
-            ];
-            assert_eq!(keys, expected, "{answer}");
+            let Some(Secret::Object(text)) = mount(kind).secret(&answer) else {
+                panic!("{answer}")
+            };
+            assert_eq!(*text, data);
         }
     }
 
@@ -208,7 +177,7 @@ mod tests {
             let answer = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
             match mount(VERSIONED).secret(&answer) {
                 Some(Secret::Gone(reason)) => Some(reason),
-                Some(Secret::Keys(_)) | None => None,
+                Some(Secret::Object(_)) | None => None,
             }
         };
         assert_eq!(
@@ -232,19 +201,5 @@ mod tests {
             error_message(r#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#);
         assert_eq!(refused.as_deref(), Some("1 error occurred: * permission denied"));
         assert_eq!(error_message(r#"{"errors":[]}"#), None);
-    }
-
-    #[test]
-    fn name_combines_path_and_key() {
-        for (secret, key, expected) in [
-            ("db", "password", "db-password"),
-            ("app/db", "pass word", "app-db-pass-word"),
-            ("app/_db", "a.b_c-d", "app-_db-a.b_c-d"),
-            ("_app", "key_", "app-key"),
-            ("\u{e4}pp", "k\u{f6}y", "pp-k-y"),
-            ("/", "", ""),
-        ] {
-            assert_eq!(name_of(secret, key), expected, "{secret} {key}");
-        }
     }
 }

@@ -7,7 +7,7 @@ use coffer_core::secret::Class;
 
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
-use crate::client::{CallError, Client, CreateOptions, Labels, Rotation};
+use crate::client::{CallError, Client, Content, CreateOptions, Labels, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::Format;
@@ -29,17 +29,19 @@ pub(super) struct SourceValue {
 
 /// The destination cluster and the import options.
 pub(super) struct Target {
-    client: Client,
+    pub(super) client: Client,
     format: Format,
-    prefix: String,
-    labels: Labels,
-    is_dry_run: bool,
-    rotates: bool,
+    pub(super) prefix: String,
+    pub(super) labels: Labels,
+    pub(super) is_dry_run: bool,
+    pub(super) rotates: bool,
+    /// Whether the values are JSON objects rather than raw bytes.
+    pub(super) has_objects: bool,
     /// The names that existed before the import.
     existing: BTreeSet<(Class, Folded)>,
     /// The names that this import has already used, each mapped to the source entry that used it.
     taken: BTreeMap<(Class, Folded), String>,
-    report: Report,
+    pub(super) report: Report,
 }
 
 /// The action to take for a value.
@@ -73,6 +75,7 @@ impl Target {
             labels: args.labels.iter().cloned().collect(),
             is_dry_run: args.dry_run,
             rotates: args.rotate,
+            has_objects: false,
             existing,
             taken: BTreeMap::new(),
             report: Report::default(),
@@ -138,7 +141,7 @@ impl Target {
 
     /// Reserves `name` for this import and returns whether it already exists. Fails if the name is
     /// invalid or a duplicate.
-    fn place(&mut self, class: Class, name: &str, source: &str) -> Result<bool, String> {
+    pub(super) fn place(&mut self, class: Class, name: &str, source: &str) -> Result<bool, String> {
         let key = (class, SecretName::parse(name).map_err(|error| error.to_string())?.folded());
         if let Some(other) = self.taken.get(&key) {
             return Err(format!("this name is already used by {other}"));
@@ -156,7 +159,8 @@ impl Target {
         mut labels: Labels,
     ) -> (Outcome, String) {
         labels.extend(self.labels.clone());
-        let options = CreateOptions { labels, ..CreateOptions::default() };
+        let options =
+            CreateOptions { labels, is_object: self.has_objects, ..CreateOptions::default() };
         let values = vec![(name.to_owned(), value)];
         match self.client.create_secrets(class, values, &options).await {
             Ok(_) => (Outcome::Created, String::new()),
@@ -164,8 +168,15 @@ impl Target {
         }
     }
 
-    async fn rotate(&self, class: Class, name: &str, value: Plaintext) -> (Outcome, String) {
-        let rotation = Rotation { is_active: true, only_changed: true, ..Rotation::default() };
+    pub(super) async fn rotate(
+        &self,
+        class: Class,
+        name: &str,
+        value: Plaintext,
+    ) -> (Outcome, String) {
+        let content = if self.has_objects { Content::Object } else { Content::Raw };
+        let rotation =
+            Rotation { is_active: true, content, only_changed: true, ..Rotation::default() };
         let values = vec![(name.to_owned(), value)];
         match self.client.rotate_secrets(class, values, rotation).await {
             Ok(numbers) => match numbers.first() {

@@ -1,4 +1,4 @@
-//! `import vault`: imports every key under a path in a KV engine.
+//! `import vault`: imports every secret under a path in a KV engine.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,22 @@ use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use zeroize::Zeroizing;
 
-use super::kv::{self, Key, KvError, Mount, Secret};
+use super::history::History;
+use super::kv::{self, KvError, Mount, Secret};
+use super::metadata::{self, Settings};
+use super::report::Line;
 use super::server::{Address, Server};
 use super::target::{SourceValue, Target};
 use super::value_of;
 use crate::args::ImportVaultArgs;
-use crate::client::Labels;
+use crate::client::{CallError, Labels};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::http::HttpError;
 use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
-use crate::{out, plaintext, tls};
+use crate::plaintext::{Plaintext, ReadError};
+use crate::{clock, out, plaintext, tls};
 
 /// The maximum token size. Self-contained tokens can be several kilobytes long.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
@@ -37,26 +41,40 @@ enum VaultError {
     Server { address: String, reason: String },
 }
 
-/// An error from reading one path.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum PathError {
+/// An error from importing one path.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PathError {
     #[error(transparent)]
     Http(#[from] HttpError),
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
     InvalidResponse(#[from] KvError),
+    #[error(transparent)]
+    Value(#[from] ReadError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("stopped at version {0} (continue with --rotate): {1}")]
+    Version(u32, Box<CallError>),
+}
+
+/// The KV engine to import from.
+pub(super) struct Source {
+    server: Server,
+    mount: Mount,
+    settings: Settings,
 }
 
 /// Imports a path recursively.
 pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Failure> {
     let server = server(args)?;
     let path = args.mount.trim_matches('/');
-    let mount = find_mount(&server, path).await.map_err(|error| {
+    let source = Source::open(server, path).await.map_err(|error| {
         let (address, reason) = (args.address.clone(), error.to_string());
         VaultError::Server { address, reason }
     })?;
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
+    target.has_objects = true;
     // A stack of paths to visit. A trailing slash marks a directory, and the empty path is the
     // root.
     let mut open = first_paths(&args.path);
@@ -70,19 +88,14 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
             break;
         }
         if path.is_empty() || path.ends_with('/') {
-            match list(&server, &mount, &path).await {
+            match list(&source.server, &source.mount, &path).await {
                 Ok(names) => open.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
                 Err(error) => target.fail(path, error.to_string()),
             }
             continue;
         }
-        match read(&server, &mount, &path).await {
-            Ok(Some(Secret::Keys(keys))) => take(&mut target, &path, keys).await,
-            Ok(Some(Secret::Gone(reason))) => target.skip(path, reason),
-            // A missing secret is not an error, because the requested path may name only a
-            // directory.
-            Ok(None) => {}
-            Err(error) => target.fail(path, error.to_string()),
+        if let Err(error) = source.import(&mut target, &path).await {
+            target.fail(path, error.to_string());
         }
     }
     let typed = args.path.trim_matches('/');
@@ -100,16 +113,73 @@ fn first_paths(typed: &str) -> Vec<String> {
     }
 }
 
-async fn take(target: &mut Target, path: &str, keys: Vec<Key>) {
-    if keys.is_empty() {
-        target.skip(path.to_owned(), "it has no keys");
+impl Source {
+    async fn open(server: Server, path: &str) -> Result<Self, PathError> {
+        let (mount, mut settings) = (find_mount(&server, path).await?, Settings::default());
+        if let Some(config) = mount.versioned("config") {
+            match Settings::parse(server.get(&config).await?.text()) {
+                Some(found) => settings = found,
+                None => out::error_line(format_args!(
+                    "cannot read {path}/config, so the mount's settings are not imported"
+                )),
+            }
+        }
+        Ok(Self { server, mount, settings })
     }
-    for Key { name: key, value, is_json } in keys {
-        let (source, name) = (format!("{path} {key}"), kv::name_of(path, &key));
-        let value = value_of(&source, value);
-        let note = if is_json { "not a string: imported as raw JSON" } else { "" };
-        let (class, labels) = (Class::Secret, Labels::new());
-        target.take(SourceValue { class, source, name, labels, value, note }).await;
+
+    /// Imports one secret. It may not exist, because the requested path may name only a directory.
+    async fn import(&self, target: &mut Target, path: &str) -> Result<(), PathError> {
+        let Some(endpoint) = self.mount.versioned(&format!("metadata/{path}")) else {
+            return self.import_current(target, path, "").await;
+        };
+        let answer = self.server.get(&endpoint).await?;
+        let metadata = match answer.status {
+            StatusCode::OK => metadata::parse(answer.text(), &self.settings, clock::now_ns())
+                .ok_or(KvError::InvalidResponse)?,
+            StatusCode::NOT_FOUND => return Ok(()),
+            StatusCode::FORBIDDEN => {
+                let note = "current value only: the token may not read its metadata";
+                return self.import_current(target, path, note).await;
+            }
+            status => return Err(refused(status, answer.text())),
+        };
+        let name = format!("{}{}/{path}", target.prefix, self.mount.path);
+        let history = History { source: self, path, name: &name, metadata };
+        let (outcome, detail) = Box::pin(history.import(target)).await?;
+        let (class, source) = (Class::Secret, path.to_owned());
+        target.report.add(Line { class, source, name, outcome, detail });
+        Ok(())
+    }
+
+    async fn import_current(
+        &self,
+        target: &mut Target,
+        path: &str,
+        note: &'static str,
+    ) -> Result<(), PathError> {
+        let (source, name) = (path.to_owned(), format!("{}/{path}", self.mount.path));
+        match read(&self.server, &self.mount, &self.mount.read(path)).await? {
+            Some(Secret::Object(text)) => {
+                let (class, labels, value) = (Class::Secret, Labels::new(), value_of(path, text));
+                target.take(SourceValue { class, source, name, labels, value, note }).await;
+            }
+            Some(Secret::Gone(reason)) => target.skip(source, reason),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Reads one version, or returns `None` if it is deleted, destroyed or pruned.
+    pub(super) async fn read_version(
+        &self,
+        path: &str,
+        number: u32,
+    ) -> Result<Option<Plaintext>, PathError> {
+        let endpoint = format!("{}?version={number}", self.mount.read(path));
+        match read(&self.server, &self.mount, &endpoint).await? {
+            Some(Secret::Object(text)) => Ok(Some(value_of(path, text)?)),
+            Some(Secret::Gone(_)) | None => Ok(None),
+        }
     }
 }
 
@@ -134,8 +204,8 @@ async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String
 }
 
 /// Reads a secret, or returns `None` if it does not exist.
-async fn read(server: &Server, mount: &Mount, path: &str) -> Result<Option<Secret>, PathError> {
-    let answer = server.get(&mount.read(path)).await?;
+async fn read(server: &Server, mount: &Mount, endpoint: &str) -> Result<Option<Secret>, PathError> {
+    let answer = server.get(endpoint).await?;
     match answer.status {
         // A deleted secret returns 404, but the body still describes it.
         StatusCode::NOT_FOUND => Ok(mount.secret(answer.text())),

@@ -13,6 +13,7 @@ use crate::args::ChangeArgs;
 use crate::client::{Client, Labels, MetadataChange, RollbackStep};
 use crate::commands::each;
 use crate::exit::Failure;
+use crate::grant;
 use crate::host::Host;
 use crate::out;
 
@@ -34,9 +35,9 @@ pub(super) async fn activate(host: &Host, class: Class, targets: &[String]) -> R
     print(targets)
 }
 
-/// Parses `NAME` or `NAME@VERSION`. Names cannot contain `@`.
+/// Parses `NAME` or `NAME@VERSION`.
 fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
-    match typed.split_once('@') {
+    match grant::split_version(typed) {
         None => Ok((typed.to_owned(), String::new())),
         Some((_, "")) => Err(VersionedError::VersionMissing(typed.to_owned())),
         Some((name, version)) => Ok((name.to_owned(), version.to_owned())),

@@ -12,6 +12,7 @@ use std::process::{Command, ExitStatus};
 
 use coffer_core::name::SecretName;
 use coffer_core::secret::{Class, fields};
+use coffer_core::words::quoted;
 use zeroize::Zeroizing;
 
 use super::rotate;
@@ -61,7 +62,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let name = SecretName::parse(&found.spec().name)?;
     let memory = PathBuf::from(MEMORY);
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
-    let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
+    let mut draft = Draft::create(&parent, name.last_segment(), &found.data)?;
     // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
     // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
@@ -162,7 +163,7 @@ impl Draft {
     fn keep(&mut self, name: &str, is_object: bool) -> String {
         let flag = if is_object { " --json" } else { "" };
         self.is_kept = true;
-        let file = self.file.display();
+        let (name, file) = (quoted(name), quoted(self.file.display()));
         format!(
             "your edits are saved until the next reboot; to apply them, run: coffer config rotate{flag} {name} {file}"
         )

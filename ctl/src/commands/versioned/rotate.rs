@@ -11,6 +11,7 @@ use super::{VersionedError, fields, generate, newline};
 use crate::args::RotateArgs;
 use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
+use crate::grant;
 use crate::host::Host;
 use crate::out;
 use crate::plaintext::Plaintext;
@@ -81,14 +82,17 @@ pub(crate) fn line(name: &str, number: u32) -> String {
     }
 }
 
-/// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Names cannot contain `=`.
+/// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts a
+/// path that contains `=`.
 fn parse_sources(
     class: Class,
     typed: &[String],
 ) -> Result<Vec<(&str, Option<&str>)>, VersionedError> {
     let sources = match typed {
         [name] if !name.contains('=') => vec![(name.as_str(), None)],
-        [name, file] if !name.contains('=') => vec![(name.as_str(), Some(file.as_str()))],
+        [name, file] if !name.contains('=') || grant::is_path(name) && !file.contains('=') => {
+            vec![(name.as_str(), Some(file.as_str()))]
+        }
         [first, ..] if !first.contains('=') => return Err(VersionedError::RotateForm(class)),
         pairs => pairs.iter().map(|pair| parse_pair(pair)).collect::<Result<_, _>>()?,
     };

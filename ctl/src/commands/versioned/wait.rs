@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use coffer_core::secret::Class;
+use coffer_core::words::quoted;
 use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +37,7 @@ pub(super) enum WaitError {
     #[error("{name}: v{version} is current, but not every holder has it:\n  {}", .lagging.join("\n  "))]
     Lagging { name: String, version: u32, lagging: Vec<String> },
     #[error(
-        "{name}: the canary of v{version} is still running and will continue; to abort it, run: coffer {class} rollback {name}"
+        "{name}: the canary of v{version} is still running and will continue; to abort it, run: coffer {class} rollback {}", quoted(.name)
     )]
     CanaryRuns { class: Class, name: String, version: u32 },
 }

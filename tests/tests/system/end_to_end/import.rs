@@ -80,19 +80,19 @@ fn import_from_openbao_works_and_verifies_tls() {
     assert!(stranger.code == Some(1) && stranger.stderr.contains("certificate"), "{stranger:?}");
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok(), "");
     let ca = bao.ca();
-    let new = "app/db key: new\napp/db user: new\napp/old: skipped\n";
+    let new = "app/db: new\napp/old: new\n";
     assert_eq!(import(&["--ca", &ca, "--dry-run", "/"]).assert_ok(), new);
     let created = new.replace("new", "created");
     assert_eq!(import(&["--ca", &ca, "/"]).assert_ok(), created);
-    assert_eq!(import(&["--ca", &ca, "--mount", "first", "db"]).assert_ok(), "db user: created\n");
+    assert_eq!(import(&["--ca", &ca, "--mount", "first", "db"]).assert_ok(), "db: created\n");
     let same = new.replace("new", "same");
     assert_eq!(import(&["--ca", &ca, "--rotate", "/"]).assert_ok(), same);
-    for (name, value) in [("app-db-key", KEY), ("app-db-user", "shop"), ("db-user", "other")] {
-        let again = node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes());
-        assert_eq!(
-            again.assert_ok(),
-            format!("{name} already has this value: nothing was changed\n")
-        );
+    for (name, field, value) in [
+        ("secret/app/db", "key", KEY),
+        ("secret/app/db", "user", "shop"),
+        ("first/db", "user", "other"),
+    ] {
+        assert_eq!(node.coffer(&["secret", "read", "--field", field, name]).assert_ok(), value);
     }
     drop(bao);
     daemon.stop();

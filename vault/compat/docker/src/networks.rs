@@ -122,7 +122,12 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
     let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
     let mut after = Some(String::new());
     while let Some(from) = after {
-        let request = v1::ListValuesRequest { limit: 0, after: from, filters: filters.clone() };
+        let request = v1::ListValuesRequest {
+            limit: 0,
+            after: from,
+            filters: filters.clone(),
+            plain_only: true,
+        };
         let page = rpc(calls::configs(&backend.calls).list(request)).await?;
         for v1::Value { id, spec, .. } in page.values {
             let v1::ValueSpec { name, mut labels, .. } = spec.unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coffer_core::name::NameError;
 use coffer_proto::v1;
 use coffer_service_spec::objects;
 use coffer_service_spec::request_json::JsonObject;
@@ -53,7 +54,8 @@ async fn page(
     filters: &[v1::Filter],
     after: String,
 ) -> Result<(Vec<u8>, Option<String>), HttpError> {
-    let request = v1::ListValuesRequest { limit: PAGE, after, filters: filters.to_vec() };
+    let request =
+        v1::ListValuesRequest { limit: PAGE, after, filters: filters.to_vec(), plain_only: true };
     let page = ask!(backend, class, list, request)?;
     let next = Some(page.next).filter(|next| !next.is_empty());
     let mut text = Vec::new();
@@ -144,6 +146,9 @@ pub(crate) async fn create(
     version: u32,
 ) -> HttpResult {
     let (spec, value) = spec(class, JsonObject::of(body)?, version)?;
+    if spec.name.contains('/') {
+        return Err(tonic::Status::invalid_argument(NameError::NotASecretName.to_string()).into());
+    }
     let values = vec![v1::NewValue { spec: Some(spec), value, version_limit: 0, is_object: false }];
     let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
     let made = ask!(backend, class, create, request)?;

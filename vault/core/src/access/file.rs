@@ -17,6 +17,7 @@ use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
 use crate::limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
 use crate::time::Timestamp;
+use crate::words;
 
 /// One declaration in a policy file, such as an identity, a group or a grant. The order of the
 /// variants matters: a fact can refer only to facts of earlier variants, so sorted facts can be
@@ -102,7 +103,8 @@ impl PolicyFile {
     }
 
     fn read_line(&mut self, line: usize, text: &str) -> Result<(), String> {
-        let words: Vec<_> = text.split_ascii_whitespace().collect();
+        let words = words::split(text, '\'', |one| one.is_ascii_whitespace());
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
         let lasting = Declaration { line, until: FOREVER };
         match words.as_slice() {
             [] => Ok(()),

@@ -35,7 +35,7 @@ impl Binding {
     /// Formats the binding as the arguments of `coffer access grant`. Every audit record needs
     /// this, so it is built in one allocation.
     pub(crate) fn text(&self) -> String {
-        let text = [self.subject.as_str(), self.role.as_str(), self.names.as_str()].join(" ");
+        let text = [self.subject.as_str(), self.role.as_str(), &self.names.word()].join(" ");
         if self.until == FOREVER {
             text
         } else {

@@ -91,6 +91,11 @@ impl Names {
         })
     }
 
+    /// Returns the pattern as one word of a policy file, in quotes if it contains a space.
+    pub fn word(&self) -> String {
+        if self.0.contains(' ') { format!("'{self}'") } else { self.to_string() }
+    }
+
     /// Returns the pattern as a string.
     pub fn as_str(&self) -> &str {
         &self.0

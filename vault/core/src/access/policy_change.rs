@@ -534,7 +534,7 @@ impl fmt::Display for PolicyChange {
         match self {
             Self::Grant(binding) => write!(out, "grant {binding}"),
             Self::Revoke(Binding { subject, role, names, .. }) => {
-                write!(out, "revoke {subject} {role} {names}")
+                write!(out, "revoke {subject} {role} {}", names.word())
             }
             Self::Identity(change) => change.fmt(out),
             Self::Group { name, add, remove } => {

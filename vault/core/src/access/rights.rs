@@ -78,7 +78,7 @@ impl RequiredRight {
 impl fmt::Display for RequiredRight {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
-        match (kind.has_names(), name.ends_with('*')) {
+        match (kind.has_names(), name.contains(['*', ' '])) {
             (false, _) => write!(out, "{verb} {kind}"),
             (true, false) => write!(out, "{verb} {kind}/{name}"),
             (true, true) => write!(out, "{verb} '{kind}/{name}'"),

@@ -77,6 +77,24 @@ impl Rights {
         })
     }
 
+    /// Like `list`, but scans only the names that start with `prefix`.
+    pub fn list_under<'a, T: Named>(
+        &self,
+        kind: impl Into<Kind>,
+        table: &'a Table<T>,
+        prefix: &'a Folded,
+        after: Option<&'a Folded>,
+    ) -> impl Iterator<Item = &'a Arc<T>> {
+        self.visible(kind.into()).into_iter().flat_map(move |names| {
+            table
+                .named_from(prefix.max(&Folded::of(names.prefix())), after)
+                .take_while(move |(name, _)| {
+                    name.starts_with(prefix) && names.covers(name.as_str())
+                })
+                .map(|(_, one)| one)
+        })
+    }
+
     /// Returns the number of objects that the caller may see.
     pub fn count<T: Named>(&self, kind: Kind, table: &Table<T>) -> usize {
         if self.may(Verb::See, kind, "*") {

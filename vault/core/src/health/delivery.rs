@@ -4,6 +4,7 @@
 use super::{Warning, first_of, warning};
 use crate::secret::Class;
 use crate::state::DeliveryTroubles;
+use crate::words::quoted;
 
 /// The maximum number of names listed in one warning.
 const NAMES_SHOWN: usize = 10;
@@ -23,14 +24,14 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("old versions are still in use: {}", objects(&troubles.lagging)),
-            format!("see what still uses them, and why: coffer {class} versions {first}"),
+            format!("see what still uses them, and why: coffer {class} versions {}", quoted(first)),
         ));
     }
     if let Some((class, first)) = troubles.failed_canaries.first() {
         all.push(warning(
             false,
             format!("the last canary failed: {}", objects(&troubles.failed_canaries)),
-            format!("see why: coffer {class} inspect --pretty {first}; then rotate again, or destroy that version"),
+            format!("see why: coffer {class} inspect --pretty {}; then rotate again, or destroy that version", quoted(first)),
         ));
     }
     if let Some(first) = troubles.slow_to_stop.first() {

@@ -10,6 +10,7 @@ use crate::secret::{Class, VersionLabel, Versioned};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
 use crate::time::Timestamp;
+use crate::words::quoted;
 
 impl State {
     /// Returns the outcome of an object's last canary.
@@ -152,13 +153,15 @@ impl State {
         };
         let why = match self.reverted_canary(object) {
             Some(CanaryOutcome { version, .. }) if to < current => format!(
-                "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {name}@{to}"
+                "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {}@{to}",
+                quoted(&name)
             ),
             Some(CanaryOutcome { version, .. }) => {
                 format!("active because the canary of version {version} was already rolled back")
             }
             None if to > current => format!(
-                "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {name}@{to}"
+                "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {}@{to}",
+                quoted(&name)
             ),
             None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
         };

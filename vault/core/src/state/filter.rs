@@ -40,7 +40,10 @@ impl Filters {
         for (key, value) in pairs {
             match (key, class) {
                 ("id", _) => filters.id_prefixes.push(value.to_owned()),
-                ("name", _) => filters.name_prefixes.push(Folded::of(value)),
+                ("name", _) => {
+                    filters.name_prefixes.extend((!value.contains('/')).then(|| Folded::of(value)));
+                    filters.name_prefixes.push(Folded::first_path(value));
+                }
                 // As in Swarm, configs have no exact-name filter.
                 ("names", Class::Secret) => filters.names.push(Folded::of(value)),
                 ("label", _) => filters.labels.push(match value.split_once('=') {
@@ -53,13 +56,22 @@ impl Filters {
         Ok(filters)
     }
 
+    /// Returns sorted, disjoint prefixes that together cover every name that can match. Only a
+    /// single `name` filter narrows them.
+    pub fn ranges(&self) -> Vec<Folded> {
+        let is_single = self.name_prefixes.iter().filter(|one| one.is_path()).count() == 1;
+        if is_single && self.id_prefixes.is_empty() && self.names.is_empty() {
+            return self.name_prefixes.clone();
+        }
+        vec![Folded::of(""), Folded::first_path("")]
+    }
+
     /// Returns whether an object matches the filters.
     pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
         let anything =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();
         let by_id = self.id_prefixes.iter().any(|prefix| id.as_str().starts_with(prefix));
-        let by_prefix =
-            || self.name_prefixes.iter().any(|prefix| name.as_str().starts_with(prefix.as_str()));
+        let by_prefix = || self.name_prefixes.iter().any(|prefix| name.starts_with(prefix));
         let by_name = || self.names.contains(name);
         let has = |(key, value): &(String, Option<String>)| match (labels.as_map().get(key), value)
         {

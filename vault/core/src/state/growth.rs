@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Names, RequiredRight, Rights, Verb};
+use crate::access::{Kind, Names, RequiredRight, Rights, Verb};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
@@ -224,10 +224,23 @@ impl State {
 
     /// Returns the broadest name pattern in any binding, other than `*`, that covers a name or
     /// prefix.
+    ///
+    /// Teams often share a mount, and one tool with rights over all of it must not merge their
+    /// quotas. A path therefore belongs to the broadest pattern that has an admin, who could
+    /// subdivide it, or else to the narrowest one that has a writer.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
+        let covering = |verb, kind| {
+            let all = self.policy().bindings().filter(move |one| one.allows(verb, kind, name));
+            all.map(|one| &one.names).filter(|names| names.is_path())
+        };
+        let length = |names: &&Names| names.prefix().len();
+        let of_path = name.contains('/').then(|| {
+            let delegated = covering(Verb::Write, Kind::Access).min_by_key(length);
+            delegated.or_else(|| covering(Verb::Write, Kind::Secret).max_by_key(length))
+        });
         let all = self.policy().bindings().map(|binding| &binding.names);
         let wider = all.filter(|names| !names.is_all() && names.covers(name));
-        wider.min_by_key(|names| names.prefix().len())
+        of_path.flatten().or_else(|| wider.min_by_key(length))
     }
 
     fn usage_of(&self, names: &Names) -> Growth {
@@ -275,7 +288,8 @@ fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
 
 impl NewObject {
     fn memory_bytes(&self) -> u64 {
-        object_bytes(&self.labels).saturating_add(version_bytes(&self.sealed, &self.form))
+        object_bytes(&self.name, &self.labels)
+            .saturating_add(version_bytes(&self.sealed, &self.form))
     }
 }
 

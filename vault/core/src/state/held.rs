@@ -379,7 +379,8 @@ impl State {
             }
             let (kind, name) = (class.into(), object.name.clone());
             let why = format!(
-                "held by a container or a systemd unit: see 'coffer {class} versions {name}', or use --force"
+                "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
+                crate::words::quoted(&name)
             );
             return Err(Refusal::VersionNeeded { kind, name, number, why });
         }

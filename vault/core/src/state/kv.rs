@@ -1,6 +1,7 @@
 //! Applies the key-value actions on single secrets.
 
 mod folders;
+mod import;
 mod mounts;
 mod versions;
 
@@ -39,7 +40,15 @@ impl State {
         let (verb, key, further) = match action {
             KvAction::Put(put) => {
                 let ids = [put.key.id].into_iter();
-                (Verb::Write, &put.key, self.needs_to_switch(Class::Secret, ids))
+                let mut further = self.needs_to_switch(Class::Secret, ids);
+                if put.origin.is_some_and(|one| one.is_destroyed || one.deleted_at.is_some()) {
+                    further.push(RequiredRight::new(
+                        Verb::Remove,
+                        Kind::Secret,
+                        put.key.name.shared(),
+                    ));
+                }
+                (Verb::Write, &put.key, further)
             }
             KvAction::Configure(key, _, labels) => {
                 (Verb::Write, key, self.needs_to_update(Class::Secret, key.id, labels.is_some()))
@@ -70,7 +79,7 @@ impl State {
             | KvAction::ConfigureMount(_)
             | KvAction::Unmount(..) => return 0,
         };
-        let record = object_bytes(&Labels::default());
+        let record = object_bytes(&key.name, &Labels::default());
         if key.seen.is_some() { bytes } else { bytes.saturating_add(record) }
     }
 
@@ -97,10 +106,12 @@ impl State {
     }
 
     fn put_version(&mut self, stamp: &mut Stamp, put: Put) -> Result<Outcome, Refusal> {
-        let Put { key, number, sealed, form, cas } = put;
+        let Put { key, number, sealed, form, cas, origin } = put;
         self.refuse_old_keys([&sealed].into_iter())?;
         let before = self.secret_at(stamp, &key)?;
-        if number != before.next {
+        if origin.is_some() {
+            import::require_unused(&before, number)?;
+        } else if number != before.next {
             return Err(Refusal::NumberTaken);
         }
         self.require_replaceable(&before, cas)?;
@@ -108,6 +119,9 @@ impl State {
         let version =
             NewVersion { id, number, sealed, form, activate: true, canary: 0, label, expected };
         let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
+        if let Some(origin) = origin {
+            self.apply_origin(&mut secret, origin)?;
+        }
         // Vault's clients expect a limit of one to leave no old value behind.
         let previous = secret.tags.get(&VersionLabel::previous());
         if self.version_limit(Class::Secret, &secret).versions() == 1

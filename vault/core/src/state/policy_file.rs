@@ -312,7 +312,7 @@ impl State {
                 format!("login {name} user {}:{uid}", self.host_of(*node))
             }
             Fact::Login(name, Login::Jwt(login)) => format!("login {name} {login}"),
-            Fact::Grant(subject, role, names) => format!("grant {subject} {role} {names}"),
+            Fact::Grant(subject, role, names) => format!("grant {subject} {role} {}", names.word()),
         };
         if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
     }

@@ -90,7 +90,7 @@ impl Manager {
                 let (name, version) = (secret.name.clone(), version.clone());
                 CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
             })?;
-            bytes += version.sealed.value_len();
+            bytes += version.sealed.value_len() + secret.name.as_str().len();
             if bytes > PAGE_BYTES_MAX / 2 && !found.is_empty() {
                 break;
             }

@@ -4,7 +4,7 @@
 use coffer_core::access::{AccessRefusal, Kind, RequiredRight, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{Plaintext, seal};
-use coffer_core::kv::{self, Key, KvAction, MountName, Put};
+use coffer_core::kv::{self, Key, KvAction, MountName, Origin, Put};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::fields::{self, Form};
 use coffer_core::secret::{Class, Versioned};
@@ -30,6 +30,8 @@ pub struct KvWrite {
     pub cas: Option<i64>,
     /// Whether `object` is a merge patch for the current version.
     pub is_patch: bool,
+    /// The number and origin of an imported version.
+    pub imported: Option<(u32, Origin)>,
 }
 
 /// The result of a key-value change.
@@ -106,10 +108,11 @@ impl Manager {
         check_template(secret.is_some_and(|one| one.is_template), value)
             .map_err(CallError::from)?;
         let form = Form::of(key.id, raw.is_none(), value).map_err(CallError::from)?;
-        let (number, ring) = (secret.map_or(1, |one| one.next), self.keys.ring());
+        let ((number, origin), ring) = (write.imported.unzip(), self.keys.ring());
+        let number = number.or(secret.map(|one| one.next)).unwrap_or(1);
         let context = self.seal_context(Class::Secret, key.id, number);
         let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);
-        Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas }))))
+        Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))
     }
 
     fn patched(

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use coffer_core::id::ObjectId;
-use coffer_core::kv::{Key, KvAction, Mark, Mount, MountChange, MountName, Put, RulesChange};
+use coffer_core::kv::{
+    Key, KvAction, Mark, Mount, MountChange, MountName, Origin, Put, RulesChange,
+};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::VersionLimit;
@@ -21,9 +23,20 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
     let (key, action) = match action {
         KvAction::Put(put) => {
             let (sealed, fields) = (Some(sealed_to(&put.sealed)), put.form.to_stored());
+            let origin = put.origin.map(|one| stored::KvOrigin {
+                created_at: one.created_at.nanos(),
+                deleted_at: one.deleted_at.map(Timestamp::nanos),
+                is_destroyed: one.is_destroyed,
+            });
             (
                 Some(&put.key),
-                Stored::Put(stored::KvPut { number: put.number, sealed, fields, cas: put.cas }),
+                Stored::Put(stored::KvPut {
+                    number: put.number,
+                    sealed,
+                    fields,
+                    cas: put.cas,
+                    origin,
+                }),
             )
         }
         KvAction::Mark(key, mark, numbers) => {
@@ -76,9 +89,14 @@ pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecErr
         })
     };
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
-        Stored::Put(stored::KvPut { number, sealed, fields, cas }) => {
+        Stored::Put(stored::KvPut { number, sealed, fields, cas, origin }) => {
+            let origin = origin.map(|one| Origin {
+                created_at: Timestamp::from_nanos(one.created_at),
+                deleted_at: one.deleted_at.map(Timestamp::from_nanos),
+                is_destroyed: one.is_destroyed,
+            });
             let (sealed, form) = (sealed_from(sealed)?, form_from(fields)?);
-            KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas }))
+            KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas, origin }))
         }
         Stored::Delete(one) => KvAction::Mark(key()?, Mark::Delete, one.numbers),
         Stored::Undelete(one) => KvAction::Mark(key()?, Mark::Undelete, one.numbers),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
 use coffer_core::keys::seal::Plaintext;
-use coffer_core::kv::{self, Folder, KEYS_MAX, Key, KvAction, Mark, RulesChange};
+use coffer_core::kv::{self, Folder, KEYS_MAX, Key, KvAction, Mark, Origin, RulesChange};
 use coffer_core::labels::Labels;
 use coffer_core::name::{PATH_BYTES_MAX, SecretName};
 use coffer_core::secret::lifecycle::{VersionStatus, WriteRules};
@@ -63,11 +63,11 @@ impl v1::kv_server::Kv for Daemon {
 
     async fn put(&self, request: Request<v1::KvPutRequest>) -> Reply<v1::KvValue> {
         let context = request_context(&request, &[])?;
-        let v1::KvPutRequest { path, data, cas, merge } = request.into_inner();
+        let v1::KvPutRequest { path, data, cas, merge, origin } = request.into_inner();
         let object =
             fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
         let (name, manager) = (kv::parse_path(&path).or_status()?, self.manager()?);
-        let write = KvWrite { object, cas, is_patch: merge };
+        let write = KvWrite { object, cas, is_patch: merge, imported: origin.map(imported) };
         let prepare = |state: &State, key| manager.prepare_put(state, key, &write);
         let changed = match manager.change_key(context, Verb::Write, &name, prepare).await? {
             KvChange::Applied(changed) => changed,
@@ -248,6 +248,13 @@ fn describe(
         labels: secret.labels.as_map().clone(),
         refresh_secs: state.refresh_secs(secret),
     })
+}
+
+fn imported(version: v1::KvVersion) -> (u32, Origin) {
+    let v1::KvVersion { number, created_at, deleted_at, is_destroyed, .. } = version;
+    let time = |ns| Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0));
+    let deleted_at = (deleted_at != 0).then(|| time(deleted_at));
+    (number, Origin { created_at: time(created_at), deleted_at, is_destroyed })
 }
 
 fn version(status: VersionStatus, now: Timestamp) -> v1::KvVersion {

@@ -215,11 +215,16 @@ pub(in crate::api) async fn list_secrets(
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
     let (manager, view, rights) = viewing.await?;
-    let objects = rights.list(class, view.state.of_class(class), after.as_ref());
+    let (table, mut ranges) = (view.state.of_class(class), filters.ranges());
+    ranges.retain(|prefix| !(request.plain_only && prefix.is_path()));
+    let objects =
+        ranges.iter().flat_map(|prefix| rights.list_under(class, table, prefix, after.as_ref()));
     let wanted = objects.filter(|one| filters.admit(one.id, &one.folded(), &one.labels));
-    let mut page = convert::Page::of(limit);
+    let (mut page, now) = (convert::Page::of(limit), manager.now());
     for object in wanted {
         let mut value = convert::value(&view.state, &rights, class, object);
+        value.is_unreadable =
+            object.current_version().is_none_or(|one| !view.state.is_readable(object, one, now));
         if class == Class::Config {
             value.data = convert::data(&manager, &rights, object)?;
             // Let other tasks run between values.

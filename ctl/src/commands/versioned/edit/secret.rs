@@ -31,7 +31,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
     // the temporary file behind.
     Signals::listen().map_err(Failure::startup)?;
-    let draft = Draft::create(&memory, name, before.value.expose())?;
+    let draft = Draft::create(&memory, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
     drop(draft);

@@ -10,6 +10,7 @@ use crate::secret::VersionRef;
 use crate::state::event::Event;
 use crate::state::object_kind::ObjectKind;
 use crate::state::table::LookupError;
+use crate::words::quoted;
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +91,7 @@ pub enum Refusal {
     /// reported.
     #[error("too many concurrent rotations: try again later")]
     NumberTaken,
-    #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {name}")]
+    #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {}", quoted(.name))]
     NoVersion { kind: ObjectKind, name: SecretName, version: VersionRef },
     #[error("{kind} '{name}' has no previous version to roll back to")]
     NoPrevious { kind: ObjectKind, name: SecretName },

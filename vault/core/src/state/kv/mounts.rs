@@ -31,7 +31,7 @@ impl State {
         named.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, one)| one.id)
     }
 
-    fn mount_of(&self, class: Class, object: &Versioned) -> Option<&Mount> {
+    pub(super) fn mount_of(&self, class: Class, object: &Versioned) -> Option<&Mount> {
         self.mounts.get(MountName::of(&object.name)).filter(|_| class.is_secret())
     }
 

@@ -118,7 +118,11 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn refuse_followed(&self, secret: &Versioned, numbers: &BTreeSet<u32>) -> Result<(), Refusal> {
+    pub(super) fn refuse_followed(
+        &self,
+        secret: &Versioned,
+        numbers: &BTreeSet<u32>,
+    ) -> Result<(), Refusal> {
         let (kind, name) = (Class::Secret.into(), secret.name.clone());
         let following = self.services_granted(secret.id).filter(|service| {
             let grants = service.spec.task.grants.iter().filter(|grant| grant.object == secret.id);

@@ -1,6 +1,8 @@
 //! Checks the encoding of key-value commands and snapshot records.
 
-use coffer_core::kv::{Key, KvAction, Mark, Mount, MountChange, MountName, Put, RulesChange};
+use coffer_core::kv::{
+    Key, KvAction, Mark, Mount, MountChange, MountName, Origin, Put, RulesChange,
+};
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
 use coffer_core::secret::{Meta, Versioned};
@@ -27,6 +29,11 @@ fn key_value_commands_round_trip() {
             sealed: sealed(1),
             form,
             cas: Some(0),
+            origin: Some(Origin {
+                created_at: Timestamp::from_nanos(1),
+                deleted_at: Some(Timestamp::from_nanos(2)),
+                is_destroyed: true,
+            }),
         })),
         KvAction::Configure(Key { seen: None, ..key() }, rules, Some(Labels::default())),
         KvAction::Remove(key()),

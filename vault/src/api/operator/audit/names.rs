@@ -48,7 +48,7 @@ impl Names {
     /// Returns all objects that have or had this name.
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
         let mut found =
-            self.removals(nodes, &name.to_ascii_lowercase(), SAME_NAME_OBJECTS_MAX).await;
+            self.removals(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
         let (state, folded) = (nodes.state(), Folded::of(name));
         let values = [state.secrets(), state.configs()]
             .into_iter()

@@ -1,7 +1,7 @@
 //! Tests for secrets as a key-value store.
 
 use super::*;
-use crate::kv::{Folder, Key, KvAction, Mark, MountChange, MountName, Put, RulesChange};
+use crate::kv::{Folder, Key, KvAction, Mark, MountChange, MountName, Origin, Put, RulesChange};
 use crate::secret::fields::Form;
 
 const DB: &str = "s/db";
@@ -52,7 +52,7 @@ impl World {
     fn put(&self, name: &str, cas: Option<i64>) -> Action {
         let number = self.state.secrets().get(id_of(name)).map_or(1, |one| one.next);
         let (key, form) = (self.key(name), Form::default());
-        kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas })))
+        kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas, origin: None })))
     }
 
     fn mark(&self, mark: Mark, number: u32) -> Action {
@@ -244,4 +244,24 @@ fn folders_list_one_level_of_visible_keys() {
         all.iter().map(MountName::as_str).collect::<Vec<_>>().join(" ")
     };
     assert_eq!([mounts("boss"), mounts("app")], ["a-1 coffer s secret t", "coffer s"]);
+}
+
+#[test]
+fn import_respects_numbers_grants_and_mount_rules() {
+    let import = |world: &World, number, is_destroyed| {
+        let origin = Some(Origin { created_at: world.now, deleted_at: None, is_destroyed });
+        let (key, form) = (world.key(DB), Form::default());
+        kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas: None, origin })))
+    };
+    let mut world = World::with_versions(2);
+    for number in [0, 2, u32::MAX] {
+        world.assert_rejects(import(&world, number, false), "expected a number from 3");
+    }
+    world.root([mount("s", RulesChange { delete_after_secs: Some(60), ..RulesChange::default() })]);
+    world.root([import(&world, 7, false), web()]);
+    assert_eq!(world.readable(), [1, 2, 7]);
+    assert!(world.state.secrets().get(id_of(DB)).unwrap().lifecycle().deleted.contains_key(&7));
+    let destroyed = import(&world, 8, true);
+    assert!(world.state.needs(&destroyed, world.now).iter().any(|need| need.verb == Verb::Remove));
+    world.assert_rejects(destroyed, "web");
 }

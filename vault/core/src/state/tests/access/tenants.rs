@@ -109,3 +109,25 @@ fn rollback_capacity_stays_reserved_until_update_finishes() {
     )]))]);
     assert!(has_room(&world));
 }
+
+#[test]
+fn shared_mount_does_not_merge_team_quotas() {
+    let world = World::of(&[
+        "tool developer s/*",
+        "dev developer s/a/*",
+        "app reader s/a/db",
+        "lead admin s/b/*",
+        "sub developer s/b/c/*",
+    ]);
+    for (name, team) in [("s/a/db", "s/a/*"), ("s/b/c/*", "s/b/*"), ("s/c", "s/*")] {
+        assert_eq!(world.state.team_of(name).unwrap().as_str(), team);
+    }
+}
+
+#[test]
+fn long_paths_count_toward_memory() {
+    let bytes = |name: &str| {
+        crate::secret::object_bytes(&SecretName::parse(name).unwrap(), &Labels::default())
+    };
+    assert_eq!(bytes(&("a/".repeat(501) + "b")), bytes("a/b") + 1_000);
+}

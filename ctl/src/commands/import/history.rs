@@ -1,0 +1,141 @@
+//! Copies a secret's versions and metadata from a KV version 2 engine, oldest version first.
+//!
+//! Versions keep their numbers and creation times. A later run uses these to recognize what has
+//! been copied, and continues from there.
+
+use coffer_core::limits::VERSIONS_KEPT_MAX;
+use coffer_core::secret::Class;
+use coffer_proto::v1::{KvMetadata, KvVersion};
+
+use super::report::Outcome;
+use super::target::Target;
+use super::vault::{PathError, Source};
+use crate::client::{CallError, Client};
+
+/// One secret that is being imported.
+pub(super) struct History<'a> {
+    pub(super) source: &'a Source,
+    /// The path at the source, relative to the mount.
+    pub(super) path: &'a str,
+    /// The name at the destination.
+    pub(super) name: &'a str,
+    pub(super) metadata: KvMetadata,
+}
+
+impl History<'_> {
+    /// Imports the secret, and returns the outcome and details for the report.
+    pub(super) async fn import(
+        mut self,
+        target: &mut Target,
+    ) -> Result<(Outcome, String), PathError> {
+        let exists =
+            target.place(Class::Secret, self.name, self.path).map_err(PathError::Refused)?;
+        let client = &target.client;
+        let known =
+            if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
+        let labels = [&known.labels, &self.metadata.labels, &target.labels];
+        self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
+        let continues = self.continues(&known);
+        let has_metadata =
+            (&known.labels, known.settings) == (&self.metadata.labels, self.metadata.settings);
+        let deletions = self.deletions(&known);
+        if continues
+            && has_metadata
+            && deletions.is_empty()
+            && known.current == self.metadata.current
+        {
+            return Ok((Outcome::Same, String::new()));
+        }
+        if exists && (target.is_dry_run || !target.rotates) {
+            let detail = "its versions or metadata differ from the source: --rotate updates it";
+            return Ok((Outcome::Exists, detail.to_owned()));
+        }
+        if target.is_dry_run {
+            return Ok((Outcome::New, self.losses(0)));
+        }
+        if !continues {
+            return self.rotate(target).await;
+        }
+        if !has_metadata {
+            client.import_metadata(self.name, &self.metadata).await?;
+        }
+        self.append(client, known.current).await?;
+        for version in deletions {
+            client.import_deletion(self.name, version).await?;
+        }
+        Ok((if exists { Outcome::Rotated } else { Outcome::Created }, self.losses(known.current)))
+    }
+
+    /// Returns whether the source's versions can follow the `known` ones under their own numbers.
+    fn continues(&self, known: &KvMetadata) -> bool {
+        let Some(newest) = known.versions.last() else { return true };
+        let is_behind = newest.number < self.metadata.current;
+        newest.number == known.current
+            && self.version(newest.number).map_or(is_behind, |original| {
+                original.created_at == newest.created_at
+                    && (is_behind || newest.is_readable || !original.is_readable)
+            })
+    }
+
+    fn version(&self, number: u32) -> Option<KvVersion> {
+        self.metadata.versions.iter().copied().find(|one| one.number == number)
+    }
+
+    /// Returns the versions that were deleted or destroyed at the source after they were copied.
+    fn deletions(&self, known: &KvMetadata) -> Vec<KvVersion> {
+        let changed = known.versions.iter().filter_map(|copy| {
+            let original =
+                self.version(copy.number).filter(|one| one.created_at == copy.created_at)?;
+            let is_deleted = copy.is_readable && !original.is_readable;
+            (is_deleted || original.is_destroyed && !copy.is_destroyed).then_some(original)
+        });
+        changed.collect()
+    }
+
+    /// Returns the versions after `current` that fit within the limit on versions.
+    fn missing(&self, current: u32) -> impl Iterator<Item = &KvVersion> {
+        let after = current.max(self.metadata.current.saturating_sub(VERSIONS_KEPT_MAX));
+        self.metadata.versions.iter().filter(move |one| one.number > after)
+    }
+
+    async fn append(&self, client: &Client, mut current: u32) -> Result<(), PathError> {
+        let is_update = current > 0;
+        for version in self.missing(current) {
+            let value = self.source.read_version(self.path, version.number).await?;
+            let is_gap = value.is_none() && version.number < self.metadata.current;
+            match client.import_version(self.name, current, *version, value).await {
+                Ok(()) => current = version.number,
+                // A granted secret cannot be without a value, even briefly. Skip that number.
+                Err(CallError::Refused { .. }) if is_update && is_gap => {}
+                Err(error) => return Err(PathError::Version(version.number, Box::new(error))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies only the current value, for a secret that has versions of its own.
+    async fn rotate(&self, target: &Target) -> Result<(Outcome, String), PathError> {
+        let Some(value) = self.source.read_version(self.path, self.metadata.current).await? else {
+            return Ok((Outcome::Skipped, "it has no current value at the source".to_owned()));
+        };
+        let note = "it has its own history here, so only the current value was imported";
+        Ok(match target.rotate(Class::Secret, self.name, value).await {
+            (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
+            other => other,
+        })
+    }
+
+    /// Describes what cannot be copied from the versions after `current`.
+    fn losses(&self, current: u32) -> String {
+        let deleted = self.missing(current).filter(|one| !one.is_readable && !one.is_destroyed);
+        let deleted = Vec::from_iter(deleted.map(|one| format!("v{}", one.number))).join(", ");
+        let mut notes = Vec::new();
+        if !deleted.is_empty() {
+            notes.push(format!("no value for {deleted}: deleted at the source"));
+        }
+        if self.missing(0).count() < self.metadata.versions.len() {
+            notes.push(format!("only the newest {VERSIONS_KEPT_MAX} versions are kept"));
+        }
+        notes.join("; ")
+    }
+}

@@ -1,0 +1,52 @@
+//! Gives an imported version the number, times and state that it has in another store.
+
+use crate::kv::{Origin, invalid};
+use crate::secret::{Class, Versioned};
+use crate::state::State;
+use crate::state::command::Refusal;
+
+/// The highest number that an import may choose. It leaves room for later versions.
+const NUMBER_MAX: u32 = 1_000_000_000;
+
+pub(super) fn require_unused(secret: &Versioned, number: u32) -> Result<(), Refusal> {
+    if (secret.next..=NUMBER_MAX).contains(&number) {
+        return Ok(());
+    }
+    let Versioned { name, next, .. } = secret;
+    Err(invalid(format!(
+        "cannot import version {number} of '{name}': expected a number from {next} to {NUMBER_MAX}"
+    ))
+    .into())
+}
+
+impl State {
+    /// Applies `origin` to the version that has just become current.
+    pub(super) fn apply_origin(
+        &self,
+        secret: &mut Versioned,
+        origin: Origin,
+    ) -> Result<(), Refusal> {
+        let number = secret.current();
+        if origin.is_destroyed || origin.deleted_at.is_some_and(|at| at <= self.clock) {
+            self.refuse_followed(secret, &[number].into())?;
+        }
+        if let Some(version) = secret.versions.last_mut() {
+            version.created_at = origin.created_at;
+        }
+        secret.meta.created_at = secret.meta.created_at.min(origin.created_at);
+        // The writer controls the secret's own rules, but must not escape those of the mount.
+        let secs =
+            self.mount_of(Class::Secret, secret).map_or(0, |mount| mount.rules.delete_after_secs);
+        let latest = (secs > 0).then(|| self.clock.plus(secs.saturating_mul(1_000_000_000)));
+        secret.change_lifecycle(|lifecycle| {
+            match origin.deleted_at.into_iter().chain(latest).min() {
+                Some(at) => lifecycle.deleted.insert(number, at),
+                None => lifecycle.deleted.remove(&number),
+            }
+        });
+        if origin.is_destroyed {
+            secret.destroy(number);
+        }
+        Ok(())
+    }
+}
