@@ -1,1 +1,191 @@
-//! Tests of paths.
+//! Tests path names: listing, rights, delivery and the commands that parse or print names.
+
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+
+use coffer_tests::engine::Engine;
+use coffer_tests::{Node, Run, cluster, vault_api, wait_until};
+
+use crate::end_to_end::credentials::{self, read_credential, request_credential};
+
+/// A path with every special character.
+const ODD: &str = "Prod/a@b/\u{e4} cn=x,dc:y+~@example.com";
+
+/// Runs a command line in which `ODD` stands for that path.
+fn coffer(node: &Node, line: &str, input: &str) -> Run {
+    let words = Vec::from_iter(line.split(' ').map(|word| word.replace("ODD", ODD)));
+    node.coffer_reading(&Vec::from_iter(words.iter().map(String::as_str)), input.as_bytes())
+}
+
+/// Creates secrets whose values are their names.
+fn create(node: &Node, names: &[&str]) {
+    for name in names {
+        node.coffer_reading(&["secret", "create", name, "-"], name.as_bytes()).assert_ok();
+    }
+}
+
+#[track_caller]
+fn assert_fails(run: &Run, text: &str) {
+    assert!(run.code != Some(0) && run.stderr.contains(text), "{run:?}");
+}
+
+#[test]
+fn prefixes_and_rights_select_subtrees() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let daemon = node.start_cluster();
+    create(&node, &["a-1", "a-2/x", "a-3", "p/s", "p/s/db", "p/s/x/y", "p/st/db", "P/s/db"]);
+    let ok = |line: &str| coffer(&node, line, "x").word();
+    for (prefix, names) in [("p/s/", "p/s/db\np/s/x/y"), ("a-", "a-1\na-2/x\na-3"), ("P", "P/s/db")]
+    {
+        assert_eq!(ok(&format!("secret ls --format {{{{.Name}}}} {prefix}")), names);
+    }
+    ok("config create p/c -");
+    ok("config create q/c -");
+    assert_eq!(ok("config ls --format {{.Name}} q/"), "q/c");
+    assert_fails(&coffer(&node, "secret create p/../x -", "x"), "invalid name");
+    assert_fails(&coffer(&node, "secret create coffer/x -", "x"), "reserved");
+    let token = vault_api::token(&node, "app", "reader", "p/s/*");
+    ok("access grant app reader a-*");
+    let login = format!("login {} --token-file -", ok("access login-line"));
+    let as_app = |line: &str| {
+        let mut command = Command::new(coffer_tests::binaries::coffer());
+        command.env_clear().env("HOME", node.scratch().folder()).args(line.split(' '));
+        Run::of(&mut command, token.as_bytes())
+    };
+    as_app(&login).succeeded();
+    assert_eq!(as_app("secret ls --format {{.Name}}").word(), "a-1\na-3\np/s/db\np/s/x/y");
+    assert_eq!(as_app("secret ls --format {{.Name}} p/s/x").word(), "p/s/x/y");
+    as_app("can-i read secret/p/s/db").succeeded();
+    assert_fails(&as_app("secret read P/s/db"), "not visible");
+    daemon.stop();
+}
+
+#[test]
+fn docker_api_creates_and_lists_plain_names_only() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    create(&node, &["plain", "prod/db"]);
+    let send = |method: &str, body: &str| {
+        let (mut socket, mut reply) = (UnixStream::connect(node.socket()).unwrap(), String::new());
+        let headers = "Host: docker\r\nConnection: close\r\nContent-Type: application/json";
+        let request = format!(
+            "{method} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        socket.write_all(request.as_bytes()).unwrap();
+        socket.read_to_string(&mut reply).unwrap();
+        reply
+    };
+    let listed = send("GET /v1.44/secrets", "");
+    assert!(listed.contains("\"plain\"") && !listed.contains("prod/db"), "{listed}");
+    let refused = send("POST /v1.44/configs/create", r#"{"Name":"a/b","Data":"YQ=="}"#);
+    assert!(refused.contains(" 400 ") && refused.contains("invalid name, only 64"), "{refused}");
+    daemon.stop();
+}
+
+#[test]
+fn special_characters_work_in_commands_and_policies() {
+    let Some([node]) = vault_api::nodes() else { return };
+    let daemon = node.start_cluster();
+    let ok = |line: &str, input: &str| coffer(&node, line, input).word();
+    for class in ["secret", "config"] {
+        let id = ok(&format!("{class} create ODD -"), "one");
+        ok(&format!("{class} rotate ODD -"), "two");
+        let mut edit = node.coffer_command(&[class, "edit", &id]);
+        Run::of(edit.env("EDITOR", "sed -i s/two/three/"), b"").assert_ok();
+    }
+    ok("secret activate ODD@1", "");
+    vault_api::token(&node, "app", "reader", ODD);
+    daemon.stop();
+    let daemon = node.start();
+    cluster::wait_for_write(&node);
+    assert_eq!(ok("secret read ODD@3", ""), "three");
+    assert_fails(&coffer(&node, "secret read ODD", ""), "append @current");
+    assert_eq!(ok("run --secret \"source=ODD@2\",target=a -- cat /run/secrets/a", ""), "two");
+    assert_eq!(
+        ok("run --secret ODD@current -- grep -Rh one /run/secrets/", "").get(..3),
+        Some("one")
+    );
+    let policy = ok("access export", "");
+    assert!(policy.contains(&format!("grant app reader '{ODD}'")), "{policy}");
+    ok("access revoke app reader ODD", "");
+    coffer(&node, "access apply --yes -", &policy).succeeded();
+    assert_eq!(ok("access export", ""), policy);
+    ok("config rm ODD", "");
+    assert!(ok("audit --object ODD --call Configs/Remove", "").contains("Prod/a@b/"));
+    daemon.stop();
+}
+
+// Covers case 1 in docs/attacks.md.
+#[test]
+fn exec_prefix_sets_only_safe_and_distinct_variables() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    create(
+        &node,
+        &["p/s/api-key", "p/s/old", "p/st/x", "a/path", "b/x-y", "b/x/y", "c/1", "d-e", "d-f/g"],
+    );
+    vault_api::Client::socket(&node).delete("p/data/s/old").expect(204);
+    coffer(&node, "secret create --json p/s/db -", r#"{"user":"u","port":1}"#).assert_ok();
+    coffer(&node, "secret create --json e/ld -", r#"{"preload":"x"}"#).assert_ok();
+    let exec = |prefix| {
+        let mut command = node.coffer_command(&["exec", "--prefix", prefix, "--", "/usr/bin/env"]);
+        Run::of(
+            command.env_clear().env("COFFER_HOST", format!("unix://{}", node.socket().display())),
+            b"",
+        )
+    };
+    for (prefix, expected) in [
+        ("p/s/", "API_KEY=p/s/api-key DB_PORT=1 DB_USER=u"),
+        ("p/s/db", "PORT=1 USER=u"),
+        ("d-", "E=d-e"),
+    ] {
+        let run = exec(prefix);
+        let set = run.stdout.lines().filter(|line| !line.starts_with("COFFER_"));
+        assert!(set.eq(expected.split(' ')), "{run:?}");
+    }
+    for (prefix, error) in [
+        ("p/s", "no readable secret"),
+        ("a/", "refusing to set PATH"),
+        ("e/", "refusing to set LD_PRELOAD"),
+        ("b/", "would set the variable X_Y"),
+        ("c/", "valid variable name"),
+        ("", "expected a prefix"),
+    ] {
+        assert_fails(&exec(prefix), error);
+    }
+    daemon.stop();
+}
+
+#[test]
+fn longest_path_reaches_a_unit_on_a_worker() {
+    let Some([manager, worker]) = credentials::node().and_then(|_| cluster::nodes()) else {
+        return;
+    };
+    let _daemons = [manager.start_cluster(), worker.start()];
+    cluster::add_worker(&worker, &manager);
+    let path = "A/".repeat(511) + "db";
+    create(&manager, &[&path]);
+    manager.coffer(&["volume", "create", "shop", "--secret", &path]).succeeded();
+    let read = || read_credential(request_credential(&worker, "shop.service", "db"));
+    wait_until("the unit reads the secret", || read().as_deref() == Some(&path));
+}
+
+#[test]
+fn stack_delivers_paths_to_a_stock_engine() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some((image, node)) = engine.image().zip(Node::for_test()) else { return };
+    let node = node.listening_at(&engine.host(2377));
+    let daemon = node.start_cluster();
+    assert_eq!(engine.join(&engine.host(2377), &cluster::token(&node, "worker")).status, 200);
+    create(&node, &[ODD]);
+    let stack = format!(
+        "services:\n  web:\n    image: {image}\n    stop_grace_period: 1ms\n    secrets: [db]\n    \
+         command: [sh, -c, 'grep . /run/secrets/db; exec sleep 1000']\n\
+         secrets: {{db: {{external: true, name: '{ODD}'}}}}\n"
+    );
+    coffer(&node, "stack deploy -d -c - shop", &stack).succeeded();
+    node.logs_with("shop_web", ODD);
+    daemon.stop();
+}

@@ -1,0 +1,82 @@
+//! Tests that `coffer import vault` keeps the history of secrets from a real OpenBao.
+
+use coffer_tests::vault_api::{Client, OpenBao};
+use coffer_tests::{Node, Run, cluster};
+use serde_json::json;
+
+const DATA: &str = "secret/data/App/a%20b";
+const METADATA: &str = "secret/metadata/App/a%20b";
+
+fn import(node: &Node, source: &Client, flags: &[&str]) -> String {
+    let mut command = node.coffer_command(&["import", "vault", "--format", "{{.Result}}", "/"]);
+    command.args(flags).env("VAULT_ADDR", source.url()).env("VAULT_TOKEN", "root");
+    Run::of(&mut command, b"").word()
+}
+
+fn write(client: &Client, number: u32) {
+    let body = json!({"data": {"n": number, "list": ["\u{e4}"]}, "options": {"cas": number - 1}});
+    client.post(DATA, &body).expect(200);
+}
+
+fn mark(client: &Client, verb: &str, number: u32) {
+    client.post(&DATA.replace("data", verb), &json!({"versions": [number]})).expect(204);
+}
+
+#[test]
+fn import_keeps_numbers_times_deletions_and_settings() {
+    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let daemon = node.start_cluster();
+    let (source, copy) = (&bao.client, &Client::socket(&node));
+    let settings = json!({"max_versions": 4, "cas_required": true, "delete_version_after": "90h", "custom_metadata": {"a": "b"}});
+    source.post(METADATA, &settings).expect(204);
+    source.post("secret/metadata/empty", &settings).expect(204);
+    (1..=6).for_each(|number| write(source, number));
+    mark(source, "destroy", 4);
+    mark(source, "delete", 6);
+    assert_eq!(import(&node, source, &[]), "created\ncreated");
+    daemon.stop();
+    let daemon = node.start();
+    cluster::wait_for_write(&node);
+    for path in [METADATA, "secret/metadata/empty"] {
+        let (mut expected, found) = (source.get(path).data(), copy.get(path).data());
+        if let Some(deleted) = expected["versions"].get_mut("6") {
+            // The source does not return the value of a deleted version.
+            deleted["destroyed"] = true.into();
+        }
+        let keys = settings.as_object().unwrap().keys().map(String::as_str);
+        for key in keys.chain(["versions", "current_version", "oldest_version"]) {
+            assert_eq!(found[key], expected[key], "{path} {key}");
+        }
+    }
+    let third = format!("{DATA}?version=3");
+    assert_eq!(copy.get(&third).data(), source.get(&third).data());
+    copy.get(DATA).expect(404);
+    assert_eq!(import(&node, source, &["--rotate"]), "same\nsame");
+    daemon.stop();
+}
+
+#[test]
+fn repeated_import_follows_the_source_only_with_rotate() {
+    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let daemon = node.start_cluster();
+    let (source, copy) = (&bao.client, &Client::socket(&node));
+    source.post("secret/config", &json!({"max_versions": 20})).expect(204);
+    write(source, 1);
+    assert_eq!(import(&node, source, &[]), "created");
+    assert_eq!(copy.get(METADATA).data()["max_versions"], 20);
+    node.coffer(&["volume", "create", "shop", "--secret", "secret/App/a b"]).succeeded();
+    (2..=3).for_each(|number| write(source, number));
+    mark(source, "delete", 1);
+    mark(source, "destroy", 2);
+    assert_eq!(import(&node, source, &[]), "exists");
+    assert_eq!(import(&node, source, &["--rotate", "--dry-run"]), "exists");
+    assert_eq!(import(&node, source, &["--rotate"]), "rotated");
+    assert_eq!(copy.get(DATA).data(), source.get(DATA).data());
+    copy.get(&format!("{DATA}?version=1")).expect(404);
+    // Once the histories differ, only the current value can follow.
+    write(copy, 4);
+    assert_eq!(import(&node, source, &["--rotate"]), "rotated");
+    assert_eq!(copy.get(DATA).data()["data"]["n"], 3);
+    assert_eq!(import(&node, source, &["--rotate"]), "same");
+    daemon.stop();
+}
