@@ -1,5 +1,6 @@
 //! An audit record and its encoding (see "Audit" in `docs/reference/formats.md`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::access::{Call, CallRule};
@@ -20,6 +21,8 @@ const ID_BYTES: usize = 25;
 /// The maximum number of objects in one record. A larger change is split across several records.
 /// For other calls, the list is truncated.
 const OBJECTS_MAX: usize = 1_000;
+/// The maximum total size of the removed objects' names in one record.
+const NAMES_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of objects in the record of a rejected change. It is small, so that repeating
 /// the change cannot fill the log.
 const REFUSED_OBJECTS_MAX: usize = 10;
@@ -166,17 +169,21 @@ impl Record {
     /// Splits a change into as many records as it takes to list every object. Truncating the list
     /// would let objects change without a trace.
     pub(super) fn split(mut self) -> Vec<Self> {
-        if self.outcome != 0 || self.touched.len() <= OBJECTS_MAX {
+        let longest = self.removed.iter().map(|one| one.name.len()).fold(1, usize::max);
+        let most = (NAMES_BYTES_MAX / longest).clamp(1, OBJECTS_MAX);
+        if self.outcome != 0 || self.touched.len() <= most {
             return vec![self];
         }
         let (touched, versions) =
             (std::mem::take(&mut self.touched), std::mem::take(&mut self.versions));
-        let mut versions = versions.chunks(OBJECTS_MAX);
+        let mut versions = versions.chunks(most);
+        let mut removed: BTreeMap<_, _> = self.removed.drain(..).map(|one| (one.id, one)).collect();
         let part = |some: &[ObjectId]| {
             let versions = versions.next().unwrap_or_default().to_vec();
-            Self { touched: some.to_vec(), versions, ..self.clone() }
+            let removed = some.iter().filter_map(|id| removed.remove(id)).collect();
+            Self { touched: some.to_vec(), versions, removed, ..self.clone() }
         };
-        touched.chunks(OBJECTS_MAX).map(part).collect()
+        touched.chunks(most).map(part).collect()
     }
 
     /// Truncates the object lists to the per-record limit, which is much lower for a rejected
@@ -343,6 +350,19 @@ mod tests {
     use coffer_testkit::assert_golden;
 
     use super::*;
+
+    #[test]
+    fn large_removal_keeps_each_name_with_its_object() {
+        let touched: Vec<_> = (0..100).map(|n| ObjectId::from_entropy([n; 17])).collect();
+        let (kind, name) = (ObjectKind::Secret, "a".repeat(1_024));
+        let removed = touched.iter().map(|id| RemovedObject { kind, id: *id, name: name.clone() });
+        let empty = Record::new(Timestamp::default(), Actor::CLUSTER, None);
+        let parts = Record { removed: removed.collect(), touched, ..empty }.split();
+        assert_eq!(parts.len(), 2);
+        for part in parts {
+            assert!(part.removed.iter().map(|one| one.id).eq(part.touched));
+        }
+    }
 
     #[test]
     fn record_round_trips_and_truncation_is_rejected() {
