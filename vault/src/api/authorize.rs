@@ -319,12 +319,13 @@ fn detail_of(response: &Response<Body>) -> String {
 /// the call only reads, or proposes a single command, which is applied atomically. All other calls
 /// run to completion.
 fn is_cancellable(call: Call) -> bool {
-    matches!(
-        call.who(),
-        CallRule::Login
-            | CallRule::Right(Verb::See | Verb::Read, _)
-            | CallRule::Right(_, Kind::Secret | Kind::Config | Kind::Service)
-    )
+    call != Call::SecretsPurge
+        && matches!(
+            call.who(),
+            CallRule::Login
+                | CallRule::Right(Verb::See | Verb::Read, _)
+                | CallRule::Right(_, Kind::Secret | Kind::Config | Kind::Service)
+        )
 }
 
 async fn with_deadline<E>(

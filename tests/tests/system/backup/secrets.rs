@@ -1,6 +1,8 @@
 //! Tests for restoring single secrets, and for deleted secrets in backups.
 
 use coffer_tests::Node;
+use coffer_tests::vault_api::Client;
+use serde_json::json;
 
 use super::{IDENTITY, file, save, text};
 use crate::access::people::{as_root, refused, words};
@@ -16,6 +18,7 @@ fn single_secrets_are_restored_as_new_versions() {
     for name in ["db", "other"] {
         node.coffer_reading(&["secret", "rotate", name, "-"], b"newer").succeeded();
     }
+    Client::socket(&node).post("coffer/metadata/db", &json!({"cas_required": true})).expect(204);
     as_root(&node, "secret rm --purge prod/key");
     as_root(&node, "swarm rotate-keys");
 

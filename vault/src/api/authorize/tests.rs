@@ -160,6 +160,7 @@ async fn abandoned_change_finishes_and_is_audited() {
         Call::SwarmUpdate,
         Call::SwarmUnlockKey,
         Call::BackupRestore,
+        Call::SecretsPurge,
         Call::NodesUpdate,
         Call::NodesReenroll,
         Call::RootsRotate,
