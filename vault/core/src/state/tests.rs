@@ -541,7 +541,7 @@ fn memory_usage_tracks_additions_and_removals() {
     let one = state.memory_bytes();
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
     assert!(state.memory_bytes() > one);
-    state.run(4, at(30, Action::Secret(SecretAction::Remove(Class::Secret, id(5)))));
+    state.run(4, at(30, Action::Secret(SecretAction::Purge(id(5)))));
     assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
 }
 

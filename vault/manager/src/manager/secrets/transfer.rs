@@ -83,8 +83,8 @@ impl Manager {
                     "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
                 )));
             }
+            let reference = secret.id.to_string();
             // The write is conditional, because the secret may require check-and-set.
-            let (reference, expected) = (secret.id.to_string(), Some(secret.meta.version_index));
             let expected = Some(secret.meta.version_index);
             versions.push(NextVersion { reference, value, is_object, expected });
             existing.push(name);
