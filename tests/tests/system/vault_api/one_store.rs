@@ -70,20 +70,26 @@ fn deletion_and_settings_apply_to_both_apis() {
     assert_eq!(read().assert_ok(), "two");
     vault.delete(DB).expect(204);
     vault.get(DB).expect(404);
-    read().refused("is deleted");
-    node.coffer(&["secret", "cp", "-y", name, "copy"]).refused("delete");
+    let deleted = format!(
+        "version 2 of secret '{name}' is deleted. To restore it: coffer secret undelete --version 2 '{name}'"
+    );
+    read().refused_by_daemon(&deleted);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&deleted);
+    node.coffer(&["secret", "cp", "-y", name, "copy"]).refused_by_daemon(&deleted);
     assert!(node.coffer(&["secret", "versions", name]).assert_ok().contains("current,(deleted)"));
     vault.post("secret/config", &json!({"cas_required": true})).expect(204);
 
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
-    node.coffer_reading(&["secret", "rotate", name, "-"], br#"{"a":1}"#).refused("--if-version");
-    node.coffer(&["secret", "undelete", "--version", "9", name]).refused("no version 9");
+    node.coffer_reading(&["secret", "rotate", name, "-"], br#"{"a":1}"#).refused_by_daemon("secret 'secret/shop/db' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'");
+    node.coffer(&["secret", "undelete", "--version", "9", name]).refused(&format!(
+        "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
+    ));
     node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
     for path in ["secret/metadata/shop/db", "sys/mounts/secret"] {
         vault.delete(path).expect(204);
-        read().refused("not found");
+        read().refused_by_daemon("secret secret/shop/db not found");
         node.coffer(&["secret", "undelete", name]).assert_ok();
         assert_eq!(vault.get(DB).data()["data"]["password"], "two");
     }
