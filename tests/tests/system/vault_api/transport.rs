@@ -2,15 +2,16 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::thread;
 
 use coffer_tests::http::http_get;
 use coffer_tests::vault_api::{Client, api_addr, bao, nodes, token};
-use coffer_tests::{Node, Run, cluster, wait_until};
+use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::access::people::as_root;
+use crate::access::people::{Person, as_root, has_ssh, refused};
 
 const PATH: &str = "coffer/data/shop-db";
 
@@ -51,8 +52,8 @@ fn token_replaces_the_rights_of_the_connection() {
             assert_eq!(reply.status, status, "{} {sent:?} {path}: {reply:?}", client.url());
         }
     }
-    let refused = as_root(&node, "audit --who far --format json");
-    assert!(refused.contains("may not be used from") && !refused.contains(far.trim()), "{refused}");
+    let records = as_root(&node, "audit --who far --format json");
+    assert!(records.contains("may not be used from") && !records.contains(far.trim()), "{records}");
     let plain = http_get(&api_addr(&node), &format!("/v1/{PATH}"));
     assert!(plain.status == 400 && plain.body.contains("requires TLS"), "{plain:?}");
 }
@@ -120,9 +121,6 @@ fn repeated_reads_are_counted_and_still_authorized() {
 
     Client::socket(&node).post(PATH, &json!({ "data": { "value": "new" } })).expect(200);
     assert_eq!(app.get(PATH).data()["data"]["value"], "new");
-    // Another binding keeps the gate open, so only the check on the secret itself can refuse.
-    token(&node, "app", "reader", "other-*");
-    token(&node, "app", "auditor", "*");
     as_root(&node, "access revoke app reader shop-*");
     app.get(PATH).expect(403);
 
@@ -153,11 +151,47 @@ fn follower_never_judges_a_token_by_stale_state() {
     daemon.signal(Signal::CONT);
     connection.send("GET", PATH, b"").unwrap().expect(403);
 
-    daemons.into_iter().for_each(|other| other.kill());
+    daemons.into_iter().for_each(Daemon::kill);
     let suspended = connection.client;
     thread::scope(|scope| {
         for (client, path) in [(&app, PATH), (&app, "coffer/data/shop-none"), (&suspended, PATH)] {
             scope.spawn(move || client.get(path).expect(503));
         }
     });
+}
+
+#[test]
+fn repeats_are_free_but_need_the_right_to_read() {
+    let Some([node]) = nodes().filter(|_| has_ssh()) else { return };
+    let _daemon = node.start_cluster();
+    node.secret("shop-db", b"value");
+    // These bindings pass the gate and show the secret, so only the check on the read can refuse.
+    let dana = Person::new("dana").invited(&node, "--role auditor --names *");
+    as_root(&node, "access grant dana reader other-*");
+    as_root(&node, "access grant dana reader shop-*");
+    (0..10).for_each(|_| drop(dana.coffer("secret read shop-db").assert_ok()));
+    let own = dana.coffer("whoami --format json").assert_ok();
+    let reads = &serde_json::from_str::<Value>(&own).unwrap()["Limits"][0];
+    assert!(reads["Remaining"].as_u64() >= Some(9_999), "{reads}");
+    as_root(&node, "access revoke dana reader shop-*");
+    refused(dana.coffer("secret read shop-db"), "may not read secret/shop-db");
+}
+
+#[test]
+fn unread_responses_count_against_their_identity() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    // JSON escapes each of these bytes as six, so 23 responses exceed the quota.
+    node.secret("shop-db", &vec![1; 500_000]);
+    let request = |token: &str| {
+        let (mut stream, mut status) = (UnixStream::connect(node.socket()).unwrap(), [0; 12]);
+        write!(stream, "GET /v1/{PATH} HTTP/1.1\r\nX-Vault-Token: {token}\r\n\r\n").unwrap();
+        stream.read_exact(&mut status).unwrap();
+        (stream, String::from_utf8_lossy(&status[9..]).into_owned())
+    };
+    let [slow, other] = ["slow", "other"].map(|name| token(&node, name, "reader", "shop-*"));
+    let unread: Vec<_> = (0..22).map(|_| request(&slow)).collect();
+    assert_eq!([request(&slow).1, request(&other).1], ["429", "200"]);
+    drop(unread);
+    wait_until("the quota is released", || request(&slow).1 == "200");
 }
