@@ -3,7 +3,7 @@
 mod responses;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
 use axum::response::Response;
@@ -122,9 +122,10 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
         display_name: body.or_default("display_name")?,
     };
     let meta = body.take_json("meta").filter(|json| json.get() != "{}");
+    let start = Instant::now();
     let session = SessionsClient::new(channel).create(child).await?.into_inner();
     Ok(Envelope::auth(Auth::of(&session, &session.token))
-        .with_warning(cap_warning(ttl_secs, &session))
+        .with_warning(cap_warning(ttl_secs, &session, start.elapsed()))
         .with_warning(meta.map(|_| "Coffer does not store a token's \"meta\"".to_owned()))
         .with_warning(body.warning())
         .ok())
@@ -135,10 +136,11 @@ async fn renew(request: ApiRequest) -> Result<Response, Failure> {
     let ApiRequest { channel, mut body, token, .. } = request;
     let ttl_secs = body.or_default::<Duration>("increment")?.as_secs();
     let renewal = v1::RenewSessionRequest { ttl_secs };
+    let start = Instant::now();
     let session = SessionsClient::new(channel).renew(renewal).await?.into_inner();
     let warning = match session.kind() {
         v1::SessionKind::AccessToken => Some("an access token's expiry cannot change".to_owned()),
-        _ => cap_warning(ttl_secs, &session),
+        _ => cap_warning(ttl_secs, &session, start.elapsed()),
     };
     let auth = Auth::of(&session, token.as_deref().map_or("", CallerToken::expose));
     Ok(Envelope::auth(auth).with_warning(warning).with_warning(body.warning()).ok())
@@ -158,12 +160,25 @@ async fn revoke(request: ApiRequest) -> Result<Response, Failure> {
 }
 
 /// Returns Vault's warning for a lifetime that is shorter than requested.
-fn cap_warning(wanted_secs: u64, session: &v1::BearerSession) -> Option<String> {
+fn cap_warning(wanted_secs: u64, session: &v1::BearerSession, elapsed: Duration) -> Option<String> {
     let wanted_secs = if wanted_secs == 0 { session.initial_ttl_secs } else { wanted_secs };
-    (session.ttl_secs < wanted_secs).then(|| {
+    // Part of the lifetime may have passed during a slow call.
+    (session.ttl_secs.saturating_add(elapsed.as_secs()) < wanted_secs).then(|| {
         let [wanted, granted] = [wanted_secs, session.ttl_secs].map(times::duration);
         format!(
             "TTL of \"{wanted}\" exceeded the effective max_ttl of \"{granted}\"; TTL value is capped accordingly"
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_call_is_not_reported_as_a_capped_lifetime() {
+        let session = v1::BearerSession { ttl_secs: 58, ..Default::default() };
+        assert!(cap_warning(60, &session, Duration::from_secs(2)).is_none());
+        assert!(cap_warning(60, &session, Duration::from_secs(1)).is_some());
+    }
 }

@@ -180,7 +180,8 @@ fn refusal(status: Status, role: &str) -> Failure {
 }
 
 fn ttl_warning(requested_secs: u64, cert: &v1::Cert) -> Option<String> {
-    let granted_secs = cert.expires_at.saturating_sub(cert.issued_at);
+    // A certificate is still valid during the second in which it expires.
+    let granted_secs = cert.expires_at.saturating_add(1).saturating_sub(cert.issued_at);
     let [ttl, max] = [requested_secs, granted_secs].map(times::duration);
     (granted_secs < requested_secs).then(|| {
         format!("TTL \"{ttl}\" is longer than permitted maxTTL \"{max}\", so maxTTL is being used")
