@@ -124,10 +124,12 @@ async fn respond(manager: &Manager, index: u64, key: KeyDigest, token: &str) -> 
 }
 
 fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status> {
+    let mut policies = rights.policies();
+    policies.sort();
     let caller = v1::BearerSession {
         identity: rights.subjects().next().unwrap_or("root").to_owned(),
         identity_id: rights.identity().map(|one| one.id.to_string()).unwrap_or_default(),
-        policies: rights.policies(),
+        policies,
         ..v1::BearerSession::default()
     };
     let Some(session) = rights.session() else {
