@@ -52,7 +52,9 @@ fn launcher(name: &str) -> Option<(&str, String)> {
             let python = python_with(&python("ansible", &["ansible-core~=2.19.5", HVAC[0]])?)?;
             let part = "ansible_collections/community/hashi_vault/";
             let found = quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part)?);
-            let settings = format!("LC_ALL=C.UTF-8 ANSIBLE_COLLECTIONS_PATH={found}");
+            let settings = format!(
+                "LC_ALL=C.UTF-8 ANSIBLE_REMOTE_TMP=$HOME/tmp ANSIBLE_COLLECTIONS_PATH={found}"
+            );
             ("ansible-playbook", format!("{settings} {python} -m ansible playbook"))
         }
         "node-vault" => {

@@ -4,8 +4,10 @@
   vars:
     ansible_hashi_vault_auth_method: approle
     ansible_hashi_vault_role_id: app
-    ansible_hashi_vault_secret_id: "{{ lookup('env', 'SECRET_ID') }}"
   tasks:
+    # The lookups do not expand templates in their variables.
+    - ansible.builtin.set_fact:
+        ansible_hashi_vault_secret_id: "{{ lookup('env', 'SECRET_ID') }}"
     - community.hashi_vault.vault_kv2_write:
         path: app/db
         data: { password: "{{ item }}" }
