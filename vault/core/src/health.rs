@@ -243,7 +243,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 used.saturating_mul(100).checked_div(facts.memory_budget).unwrap_or(100),
                 facts.memory_budget
             ),
-            "raise --memory-budget on every manager",
+            "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
         ));
     }
 }
