@@ -39,7 +39,7 @@ enum DeliveryError {
     #[error("the variable {0} is specified more than once")]
     Twice(String),
     #[error(
-        "the value of {0} contains a NUL byte and cannot be an environment variable; use 'coffer secret read {0} -o FILE'"
+        "the value of {0} contains a NUL byte and cannot be an environment variable; write it to a file with 'coffer secret read -o FILE'"
     )]
     ZeroByte(String),
     #[error("both {1} and {2} would set the variable {0}; rename one, or use a longer prefix")]
