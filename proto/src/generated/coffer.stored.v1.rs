@@ -1550,7 +1550,7 @@ pub struct Invitation {
 pub struct AccessStep {
     #[prost(
         oneof = "access_step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 20, 21, 240, 241"
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 20, 21, 240, 241, 242"
     )]
     pub step: ::core::option::Option<access_step::Step>,
 }
@@ -1588,6 +1588,9 @@ pub mod access_step {
         CreateSession(super::CreateSession),
         #[prost(message, tag = "241")]
         RenewSession(super::RenewSession),
+        /// The digest of an access token that its holder revoked.
+        #[prost(bytes, tag = "242")]
+        RemoveToken(::prost::alloc::vec::Vec<u8>),
     }
 }
 /// The steps from a policy file, which are applied atomically.

@@ -2180,8 +2180,7 @@ pub mod sessions_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Sessions", "Create"));
             self.inner.unary(req, path, codec).await
         }
-        /// `Renew` and `Revoke` succeed for an access token, but do not change it. Clients call them on
-        /// any token that they hold, and the replicas of a program share one access token.
+        /// Also succeeds for an access token, but does not change its expiry.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewSessionRequest>,
@@ -2200,10 +2199,11 @@ pub mod sessions_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Sessions", "Renew"));
             self.inner.unary(req, path, codec).await
         }
+        /// Revokes the caller's session or access token, and every session that was created from it.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::OwnSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::BearerSession>, tonic::Status> {
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -2247,16 +2247,16 @@ pub mod sessions_server {
             &self,
             request: tonic::Request<super::CreateSessionRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::BearerSession>, tonic::Status>> + Send;
-        /// `Renew` and `Revoke` succeed for an access token, but do not change it. Clients call them on
-        /// any token that they hold, and the replicas of a program share one access token.
+        /// Also succeeds for an access token, but does not change its expiry.
         fn renew(
             &self,
             request: tonic::Request<super::RenewSessionRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::BearerSession>, tonic::Status>> + Send;
+        /// Revokes the caller's session or access token, and every session that was created from it.
         fn revoke(
             &self,
             request: tonic::Request<super::OwnSessionRequest>,
-        ) -> impl Future<Output = std::result::Result<tonic::Response<super::BearerSession>, tonic::Status>> + Send;
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
     }
     /// Sessions for clients that authenticate with a bearer token instead of a TLS key. Every call
     /// except `Login` acts on the caller's own session.
@@ -2523,7 +2523,7 @@ pub mod sessions_server {
                         T: Sessions,
                     > tonic::server::UnaryService<super::OwnSessionRequest>
                     for RevokeSvc<T> {
-                        type Response = super::BearerSession;
+                        type Response = super::AccessChanged;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

@@ -146,8 +146,9 @@ impl Record {
                 || call.map(Call::who) == Some(CallRule::Login)
                 || matches!(
                     call,
-                    Some(Call::SessionsCreate | Call::SessionsRenew | Call::SessionsRevoke)
-                )
+                    Some(Call::SessionsCreate | Call::SessionsRenew))
+// Revoking an access token is a change, unlike revoking a session.
+|| call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,

@@ -50,21 +50,24 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     assert_eq!(first.post(REVOKE, &json!({})).status, 204);
     assert_eq!([&login, &first, &second].map(|one| one.get(LOOKUP).status), [200, 403, 403]);
 
-    // Spring renews and revokes the token that it was configured with, which other replicas share.
-    let shared = follower.with_token(&secret);
+    let direct = follower.with_token(&secret);
     assert_eq!(
-        shared.post(RENEW, &json!({"increment": 1})).expect(200)["auth"]["renewable"],
+        direct.post(RENEW, &json!({"increment": 1})).expect(200)["auth"]["renewable"],
         false
     );
-    let warning = shared.post(REVOKE, &json!({})).expect(200)["warnings"][0].clone();
-    assert!(ttl(&shared) > 89 * 86_400);
-    as_root(node, warning.as_str().unwrap().split_once("run: coffer ").unwrap().1);
-    assert_eq!([&shared, &login].map(|one| one.get(LOOKUP).status), [403, 403]);
+    assert!(ttl(&direct) > 89 * 86_400);
+    assert_eq!(direct.post(REVOKE, &json!({})).status, 204);
+    assert_eq!(node.coffer(&words("access token ls -q")).assert_ok(), "");
+    assert_eq!([&direct, &login].map(|one| one.get(LOOKUP).status), [403, 403]);
 
     wait_until("the child token's creation is audited", || {
         let audit = node.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
         assert!(!audit.contains("coffer_"), "{audit}");
         audit.lines().any(|line| line.contains("create session") && line.contains("terraform"))
+    });
+    wait_until("only the access token's removal is audited as a change", || {
+        let changes = node.coffer(&words("audit tail --log changes --format json")).assert_ok();
+        changes.contains("remove token") && changes.matches("Sessions/").count() == 1
     });
 }
 

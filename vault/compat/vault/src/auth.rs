@@ -148,15 +148,8 @@ async fn renew(request: ApiRequest) -> Result<Response, Failure> {
 
 async fn revoke(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
-    let session = SessionsClient::new(request.channel).revoke(v1::OwnSessionRequest {}).await?;
-    if session.get_ref().kind() != v1::SessionKind::AccessToken {
-        return Ok(envelope::no_content());
-    }
-    let warning = format!(
-        "this access token is still valid. To revoke it, run: coffer access token rm {}",
-        session.get_ref().id
-    );
-    Ok(Envelope::data(()).with_warning(Some(warning)).ok())
+    SessionsClient::new(request.channel).revoke(v1::OwnSessionRequest {}).await?;
+    Ok(envelope::no_content())
 }
 
 /// Returns Vault's warning for a lifetime that is shorter than requested.

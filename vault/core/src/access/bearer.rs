@@ -12,6 +12,7 @@ use coffer_pki::public::KeyDigest;
 
 use super::identity::{FOREVER, Identity, Session, SessionOrigin, session_id};
 use super::policy::{Credential, Policy};
+use super::policy_change::{IdentityChange, PolicyChange};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::rights::Rights;
 use super::token::TokenDigest;
@@ -47,6 +48,7 @@ pub struct LeaseTerms {
 pub enum SessionChange {
     CreateChild { key: KeyDigest, parent: KeyDigest, terms: LeaseTerms },
     Renew { key: KeyDigest, ttl_ns: u64 },
+    RemoveToken(TokenDigest),
 }
 
 /// Returns the key that a bearer token authenticates as, or `None` if the token is malformed. It
@@ -83,6 +85,15 @@ impl Session {
     /// Returns the remaining lifetime. It is never zero, which Vault's clients read as unlimited.
     pub fn secs_left(&self, now: Timestamp) -> u64 {
         self.until.nanos().saturating_sub(now.nanos()).div_ceil(1_000_000_000).max(1)
+    }
+
+    /// Returns the change that revokes this session or access token.
+    pub fn revocation(&self) -> PolicyChange {
+        if self.is_access_token() {
+            PolicyChange::Session(SessionChange::RemoveToken(TokenDigest(*self.key.bytes())))
+        } else {
+            PolicyChange::Logout(self.key)
+        }
     }
 
     /// Returns whether this is an access token that is being used without a login.
@@ -155,7 +166,14 @@ impl Policy {
                 self.create_child(key, parent, terms, now)
             }
             SessionChange::Renew { key, ttl_ns } => self.renew(key, ttl_ns, now),
+            SessionChange::RemoveToken(digest) => self.remove_token(digest, now),
         }
+    }
+
+    fn remove_token(&mut self, digest: TokenDigest, now: Timestamp) -> Result<(), AccessRefusal> {
+        let (identity, _) = self.valid_session(&KeyDigest::from_bytes(digest.0), now)?;
+        let unchanged = IdentityChange::of(identity.name.clone(), identity.id);
+        self.change_identity(&IdentityChange { remove_token: Some(digest), ..unchanged }, now)
     }
 
     fn create_child(
@@ -216,6 +234,7 @@ impl fmt::Display for SessionChange {
         match self {
             Self::CreateChild { key, .. } => write!(out, "create session {:08x}", session_id(key)),
             Self::Renew { .. } => out.write_str("renew session"),
+            Self::RemoveToken(digest) => write!(out, "remove token {digest}"),
         }
     }
 }

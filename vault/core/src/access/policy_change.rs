@@ -269,7 +269,7 @@ impl Policy {
         Ok(())
     }
 
-    fn change_identity(
+    pub(super) fn change_identity(
         &mut self,
         change: &IdentityChange,
         now: Timestamp,

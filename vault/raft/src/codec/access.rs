@@ -6,8 +6,8 @@ mod trust;
 
 use coffer_core::access::{
     AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
-    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionOrigin, SubjectName,
-    TokenDigest,
+    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionChange, SessionOrigin,
+    SubjectName, TokenDigest,
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
@@ -123,6 +123,9 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecE
         },
         Stored::CreateSession(one) => PolicyChange::Session(leases::child_from(&one)?),
         Stored::RenewSession(one) => PolicyChange::Session(leases::renewal_from(&one)?),
+        Stored::RemoveToken(token) => {
+            PolicyChange::Session(SessionChange::RemoveToken(TokenDigest(digest(&token)?)))
+        }
         Stored::Logout(key) => PolicyChange::Logout(key_from(&key)?),
         Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(issuer_from(issuer)?),
         Stored::RemoveIssuer(one) => {

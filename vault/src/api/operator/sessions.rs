@@ -1,8 +1,6 @@
 //! The `Sessions` service: logins, child sessions and renewals for clients with bearer tokens.
 
-use coffer_core::access::{
-    JwtRequest, LeaseTerms, PolicyChange, Rights, Session, SessionChange, SessionOrigin,
-};
+use coffer_core::access::{JwtRequest, LeaseTerms, Rights, Session, SessionChange, SessionOrigin};
 use coffer_core::id::ObjectId;
 use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
@@ -90,14 +88,16 @@ impl Sessions for Daemon {
         respond(&manager, index, session.key, "").await
     }
 
-    async fn revoke(&self, request: Request<v1::OwnSessionRequest>) -> SessionResponse {
+    async fn revoke(
+        &self,
+        request: Request<v1::OwnSessionRequest>,
+    ) -> Result<Response<v1::AccessChanged>, Status> {
         let context = request_context(&request, &[])?;
         let (manager, _, rights) = self.view_for(&request).await?;
-        let session = own_session(&rights)?;
-        if !session.is_access_token() {
-            manager.act_for(context, Action::Access(PolicyChange::Logout(session.key))).await?;
-        }
-        describe(&rights, manager.now()).map(Response::new)
+        let action = Action::Access(own_session(&rights)?.revocation());
+        Ok(Response::new(v1::AccessChanged {
+            index: manager.act_for(context, action).await?.index,
+        }))
     }
 }
 

@@ -17,6 +17,7 @@ pub(super) fn change_to(change: SessionChange) -> Step {
                 terms: Some(terms_to(terms)),
             })
         }
+        SessionChange::RemoveToken(digest) => Step::RemoveToken(digest.0.to_vec()),
         SessionChange::Renew { key, ttl_ns } => {
             Step::RenewSession(stored::RenewSession { key: key.bytes().to_vec(), ttl_ns })
         }
