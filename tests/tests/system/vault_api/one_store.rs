@@ -82,7 +82,11 @@ fn deletion_and_settings_apply_to_both_apis() {
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
-    node.coffer_reading(&["secret", "rotate", name, "-"], br#"{"a":1}"#).refused_by_daemon("secret 'secret/shop/db' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'");
+    let required = format!(
+        "secret '{name}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'"
+    );
+    node.coffer_reading(&["secret", "rotate", name, "-"], b"{}").refused_by_daemon(&required);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&required);
     node.coffer(&["secret", "undelete", "--version", "9", name]).refused(&format!(
         "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
     ));

@@ -104,7 +104,8 @@ impl State {
             let object =
                 self.of_class(class).get(id).filter(|one| one.canary_version() == Some(version))?;
             let mut object = Versioned::clone(object);
-            object.activate(if failure.is_some() { object.current() } else { version });
+            let number = if failure.is_some() { object.current() } else { version };
+            self.make_current(&mut object, number);
             Some(object)
         };
         if let Some(changed) = targets.into_iter().map(end).collect() {

@@ -125,7 +125,7 @@ impl State {
         // Vault's clients expect a limit of one to leave no old value behind.
         let previous = secret.tags.get(&VersionLabel::previous());
         if self.version_limit(Class::Secret, &secret).versions() == 1
-            && previous.is_some_and(|number| !self.followed(&secret).contains(&number))
+            && previous.is_some_and(|number| !self.pins(&secret).contains(&number))
         {
             secret.tags.remove(&VersionLabel::previous());
             self.drop_old(Class::Secret, &mut secret);

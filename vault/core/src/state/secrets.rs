@@ -9,7 +9,6 @@ use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
-use crate::kv::invalid;
 use crate::limits::VERSION_LABELS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
@@ -215,10 +214,8 @@ impl State {
                 Some(_) | None if version.number != object.next => {
                     return Err(Refusal::NumberTaken);
                 }
-                None if self.write_rules(class, object).cas_required => {
-                    return Err(invalid(format!("secret '{}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'", object.name)).into());
-                }
-                Some(_) | None => {}
+                None => self.allow_unconditional(class, object)?,
+                Some(_) => {}
             }
             changed.push(self.with_version(stamp, class, object, version)?);
         }
@@ -241,7 +238,7 @@ impl State {
         object.next = number.saturating_add(1);
         self.schedule_deletion(class, &mut object, number);
         if activate {
-            object.activate(number);
+            self.make_current(&mut object, number);
         } else {
             object.tags.insert(VersionLabel::pending(), number);
             object.canary = canary;
@@ -281,7 +278,7 @@ impl State {
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
             self.refuse_deleted(&object, number, stamp.at)?;
-            object.activate(number);
+            self.make_current(&mut object, number);
             self.protect_grants(class, values.get(id)?, &object)?;
             changed.push(object);
         }
@@ -304,7 +301,7 @@ impl State {
             if !step.was_canary {
                 self.refuse_deleted(&object, step.to, stamp.at)?;
             }
-            object.activate(step.to);
+            self.make_current(&mut object, step.to);
             self.protect_grants(class, values.get(id)?, &object)?;
             #[cfg(debug_assertions)]
             if planted::on(Bug::VersionNumberReused) {

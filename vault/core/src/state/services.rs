@@ -170,16 +170,16 @@ impl State {
             let version = object.resolve(&grant.version);
             let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
             require_servable(grant, object)?;
-            self.refuse_deleted(object, version.number, self.clock)?;
-            numbers.insert(at, version.number);
+            numbers.insert(at, (object.as_ref(), version.number));
         }
+        self.refuse_any_deleted(numbers.values().copied(), self.clock)?;
         if spec.task.follow != Follow::Pinned {
             return Ok(spec);
         }
         let pinned = spec.task.grants.iter().enumerate().map(|(at, grant)| {
             // Registry credentials are never pinned, because an old version may no longer work.
             let number = numbers.get(&at).copied().filter(|_| grant.is_file());
-            let number = number.map(VersionRef::Number);
+            let number = number.map(|(_, number)| VersionRef::Number(number));
             Grant { version: number.unwrap_or_else(|| grant.version.clone()), ..grant.clone() }
         });
         let task = TaskSpec { grants: pinned.collect(), ..TaskSpec::clone(&spec.task) };

@@ -196,11 +196,8 @@ async fn refresh(
         return Ok(());
     }
     let value = fetch(folder, &driver.name, &secret.name, &secret.labels).await?;
-    if let Some(current) = secret.current_version() {
-        let current = manager.open_version(Class::Secret, id, current)?;
-        if current.expose() == value.expose() {
-            return Ok(());
-        }
+    if manager.is_current(Class::Secret, &secret, &value)? {
+        return Ok(());
     }
     // Make the update conditional, so that a concurrent change to the secret takes precedence.
     let expected = Some(secret.meta.version_index);

@@ -53,7 +53,10 @@ pub(super) fn earlier(
 ) -> Option<Arc<CertifiedKey>> {
     let versions = |id| {
         let all = state.secrets().get(id).into_iter().flat_map(|secret| {
-            secret.versions.iter().rev().filter(|version| version.number <= secret.current())
+            secret.versions.iter().rev().filter(|version| {
+                version.number <= secret.current()
+                    && state.is_readable(secret, version, manager.now())
+            })
         });
         all.take(FALLBACK_VERSIONS_MAX).map(move |version| (id, version))
     };

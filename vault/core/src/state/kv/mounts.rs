@@ -49,6 +49,18 @@ impl State {
         object.lifecycle().rules.and(of_mount)
     }
 
+    /// Rejects a rotation without a condition if the object requires check-and-set.
+    pub fn allow_unconditional(&self, class: Class, object: &Versioned) -> Result<(), Refusal> {
+        if !self.write_rules(class, object).cas_required {
+            return Ok(());
+        }
+        let text = format!(
+            "secret '{}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'",
+            object.name
+        );
+        Err(invalid(text).into())
+    }
+
     /// Returns how often polling clients should read a secret.
     pub fn refresh_secs(&self, secret: &Versioned) -> u32 {
         let set = self.mount_of(Class::Secret, secret).map(|mount| mount.refresh_secs);

@@ -5,11 +5,12 @@
 //! to tasks therefore does not need to know about deletion.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use crate::id::ObjectId;
 use crate::kv::{Key, Mark};
 use crate::secret::lifecycle::VersionStatus;
-use crate::secret::{Class, Version, Versioned};
+use crate::secret::{Class, Version, VersionLabel, Versioned};
 use crate::state::command::{Outcome, Refusal};
 use crate::state::{Stamp, State};
 use crate::time::Timestamp;
@@ -17,11 +18,12 @@ use crate::time::Timestamp;
 impl State {
     /// Returns an object's retained and destroyed versions, ordered by number.
     pub fn version_statuses(&self, object: &Versioned) -> Vec<VersionStatus> {
-        let (lifecycle, followed) = (object.lifecycle(), LazyCell::new(|| self.followed(object)));
+        let (lifecycle, followed) = (object.lifecycle(), LazyCell::new(|| self.followed([object])));
         let kept = object.versions.iter().map(|one| (one.number, one.created_at, false));
         let destroyed = lifecycle.destroyed.iter().map(|(number, at)| (*number, *at, true));
         let status = |(number, created_at, is_destroyed)| {
-            let deleted_at = lifecycle.deleted.get(&number).filter(|_| !followed.contains(&number));
+            let deleted_at =
+                lifecycle.deleted.get(&number).filter(|_| !followed.contains(&(object.id, number)));
             VersionStatus { number, created_at, deleted_at: deleted_at.copied(), is_destroyed }
         };
         let mut all: Vec<_> = kept.chain(destroyed).map(status).collect();
@@ -46,12 +48,25 @@ impl State {
         number: u32,
         now: Timestamp,
     ) -> Result<(), Refusal> {
+        self.refuse_any_deleted([(object, number)], now)
+    }
+
+    /// Like `refuse_deleted`, but scans each service only once for all of the versions.
+    pub(in crate::state) fn refuse_any_deleted<'a>(
+        &self,
+        versions: impl IntoIterator<Item = (&'a Versioned, u32)>,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
         // The deletion was stamped by another manager's clock, which may be ahead of `now`.
         let now = now.max(self.clock);
-        let is_due = object.lifecycle().deleted.get(&number).is_some_and(|at| *at <= now);
-        if !is_due || self.followed(object).contains(&number) {
-            return Ok(());
-        }
+        let is_due = |(object, number): &(&Versioned, u32)| {
+            object.lifecycle().deleted.get(number).is_some_and(|at| *at <= now)
+        };
+        let due: Vec<_> = versions.into_iter().filter(is_due).collect();
+        let followed = self.followed(due.iter().map(|(object, _)| *object));
+        let deleted =
+            due.into_iter().find(|(object, number)| !followed.contains(&(object.id, *number)));
+        let Some((object, number)) = deleted else { return Ok(()) };
         let (kind, name) = (Class::Secret.into(), object.name.clone());
         let why =
             format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
@@ -59,11 +74,32 @@ impl State {
     }
 
     /// Returns the versions that services, a canary or the API port depend on.
-    pub(super) fn followed(&self, object: &Versioned) -> BTreeSet<u32> {
-        let mut numbers = self.pins(object);
-        numbers.extend(object.canary_version());
-        numbers.extend(self.need_for_api_secret(object.id).map(|_| object.current()));
-        numbers
+    fn followed<'a>(
+        &self,
+        objects: impl IntoIterator<Item = &'a Versioned>,
+    ) -> BTreeSet<(ObjectId, u32)> {
+        let objects: BTreeMap<_, _> = objects.into_iter().map(|one| (one.id, one)).collect();
+        let mut seen = BTreeSet::new();
+        let services = objects.keys().flat_map(|id| self.services_granted(*id));
+        let grants =
+            services.filter(|one| seen.insert(one.id)).flat_map(|one| &one.spec.task.grants);
+        let granted = grants.filter_map(|grant| {
+            Some((grant.object, objects.get(&grant.object)?.resolve(&grant.version)?.number))
+        });
+        let others = objects.values().flat_map(|one| {
+            let served = self.need_for_api_secret(one.id).map(|_| one.current());
+            served.into_iter().chain(one.canary_version()).map(|number| (one.id, number))
+        });
+        granted.chain(others).collect()
+    }
+
+    /// Makes a version current. A deleted version does not become `previous`, because a grant may
+    /// follow that label.
+    pub(in crate::state) fn make_current(&self, object: &mut Versioned, number: u32) {
+        if self.refuse_deleted(object, object.current(), self.clock).is_err() {
+            object.tags.remove(&VersionLabel::current());
+        }
+        object.activate(number);
     }
 
     /// Sets the time at which a new version is deleted, if the object's rules limit its lifetime.

@@ -29,6 +29,9 @@ impl Manager {
                 rights.find_value(&state, class, &patch.reference).map_err(CallError::from)?;
             let need = RequiredRight::new(Verb::Write, class, object.name.shared());
             rights.require(&need).map_err(|denied| CallError::Refused(denied.into()))?;
+            if patch.expected.is_none() {
+                state.allow_unconditional(class, object).map_err(CallError::from)?;
+            }
             let index = object.meta.version_index;
             let next = NextVersion {
                 reference: object.id.to_string(),

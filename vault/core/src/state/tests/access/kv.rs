@@ -265,3 +265,14 @@ fn import_respects_numbers_grants_and_mount_rules() {
     assert!(world.state.needs(&destroyed, world.now).iter().any(|need| need.verb == Verb::Remove));
     world.assert_rejects(destroyed, "web");
 }
+
+#[test]
+fn deleted_version_does_not_become_previous() {
+    let mut world = World::with_versions(2);
+    let previous =
+        Grant { version: VersionRef::parse("previous").unwrap(), ..grant(id_of(DB), DB, "db") };
+    world.root([create(granting("web", vec![previous.clone()])), world.mark(Mark::Delete, 2)]);
+    world.write();
+    assert_eq!(world.state.version_of(&previous), Some(1));
+    assert_eq!(world.readable(), [1, 3]);
+}
