@@ -236,7 +236,8 @@ impl State {
         let length = |names: &&Names| names.prefix().len();
         let of_path = name.contains('/').then(|| {
             let delegated = covering(Verb::Write, Kind::Access).min_by_key(length);
-            delegated.or_else(|| covering(Verb::Write, Kind::Secret).max_by_key(length))
+            // Every role that writes secrets also writes configs.
+            delegated.or_else(|| covering(Verb::Write, Kind::Config).max_by_key(length))
         });
         let all = self.policy().bindings().map(|binding| &binding.names);
         let wider = all.filter(|names| !names.is_all() && names.covers(name));
@@ -283,7 +284,10 @@ fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
     let tasks =
         if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
-    tasks.max(1).saturating_mul(spec.memory_bytes().div_ceil(TASK_UNIT_BYTES))
+    // The names of grants are left out, because a rename changes them without this check.
+    let names: usize = spec.task.grants.iter().map(|grant| grant.name.as_str().len()).sum();
+    let bytes = spec.memory_bytes().saturating_sub(u64::try_from(names).unwrap_or(0));
+    tasks.max(1).saturating_mul(bytes.div_ceil(TASK_UNIT_BYTES))
 }
 
 impl NewObject {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Stamp, State, not_found};
-use crate::access::{Kind, Names, RefusalKind, RequiredRight, Rights, Verb};
+use crate::access::{Binding, Kind, Names, RefusalKind, RequiredRight, Rights, Verb};
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::name::Folded;
@@ -125,18 +125,24 @@ impl State {
 
     /// Returns the deleted secrets of the team that a name belongs to, oldest first.
     fn deleted_of_team(&self, name: &str) -> Box<dyn Iterator<Item = &DeletedSecret> + '_> {
-        if let Some(team) = self.team_of(name) {
-            let mut all: Vec<_> = self.trash.matching(team.clone(), None).collect();
-            all.sort_by_key(|one| one.index());
-            return Box::new(all.into_iter());
-        }
-        let patterns = self.policy.bindings().map(|binding| binding.names.clone());
-        let teams = Names::widest(patterns.filter(|names| !names.is_all())).into_iter();
-        let teams: BTreeMap<_, _> = teams.map(|team| (Folded::of(team.prefix()), team)).collect();
-        Box::new(self.trash.oldest_first().filter(move |one| {
-            let nearest = teams.range(..=one.secret.name.folded()).next_back();
-            nearest.is_none_or(|(_, team)| !team.covers(one.secret.name.as_str()))
-        }))
+        let bindings = || self.policy.bindings().filter(|one| !one.names.is_all());
+        let Some(team) = self.team_of(name) else {
+            return Box::new(self.trash.oldest_first().filter(is_outside(bindings())));
+        };
+        // A subtree without an admin can contain other teams.
+        let is_delegated =
+            bindings().any(|one| one.allows(Verb::Write, Kind::Access, team.as_str()));
+        let nested = bindings().filter(|one| {
+            let is_narrower = one.names != *team && team.covers(one.names.as_str());
+            team.is_path()
+                && !is_delegated
+                && is_narrower
+                && one.role.has(Verb::Write, Kind::Config)
+        });
+        let mut all: Vec<_> =
+            self.trash.matching(team.clone(), None).filter(is_outside(nested)).collect();
+        all.sort_by_key(|one| one.index());
+        Box::new(all.into_iter())
     }
 
     pub(super) fn needs_of_trash(&self, change: &TrashChange) -> Vec<RequiredRight> {
@@ -236,5 +242,15 @@ impl State {
             version.sealed = sealed;
             self.trash.insert(deleted);
         }
+    }
+}
+
+/// Returns a filter for the deleted secrets that none of these bindings covers.
+fn is_outside<'a>(bindings: impl Iterator<Item = &'a Binding>) -> impl Fn(&&DeletedSecret) -> bool {
+    let teams = Names::widest(bindings.map(|binding| binding.names.clone())).into_iter();
+    let teams: BTreeMap<_, _> = teams.map(|team| (Folded::of(team.prefix()), team)).collect();
+    move |one| {
+        let nearest = teams.range(..=one.secret.name.folded()).next_back();
+        nearest.is_none_or(|(_, team)| !team.covers(one.secret.name.as_str()))
     }
 }

@@ -159,3 +159,22 @@ fn gains_include_group_members_and_longer_access() {
     let expected = expected.map(|(verb, who)| (vec![Verb::See, verb], vec![subject(who)]));
     assert_eq!(Vec::from_iter(gains), expected);
 }
+
+#[test]
+fn pressure_spares_other_teams_in_the_same_mount() {
+    let mut world =
+        World::of(&["tool developer p/*", "ci deployer p/ci/*", "bank developer p/bank/*"]);
+    world.root(["p/bank/a", "p/a"].into_iter().flat_map(|name| [secret(name), remove(name)]));
+    let error = CapacityError::Memory { used: 1_001, budget: 1_000 };
+    assert_eq!(world.state.plan_room("p/ci/*", error), []);
+    assert_eq!(world.state.plan_room("p/*", error), [id_of("p/a")]);
+}
+
+#[test]
+fn longer_name_does_not_add_to_the_task_count() {
+    let tasks = |name: &str| {
+        let grants = (0..100).map(|at| grant(id_of("a"), name, &at.to_string())).collect();
+        shop().state.growth(&create(granting("web", grants))).tasks
+    };
+    assert_eq!(tasks("a"), tasks(&["a"; 500].join("/")));
+}
