@@ -246,6 +246,10 @@ impl AssignmentStream {
         item: Item,
         bytes: usize,
     ) -> Result<(), Disconnected> {
+        // A task that is granted many long paths can be more than half of the limit by itself.
+        if self.engine.is_none() && self.bytes > 0 && bytes > ASSIGNMENT_BYTES_MAX / 4 {
+            self.send(true).await?;
+        }
         let assignment = Some(swarmkit::Assignment { item: Some(item) });
         self.part.push(AssignmentChange { assignment, action: action.into() });
         // Allow for the overhead of IDs and numbers.
