@@ -189,3 +189,27 @@ fn stack_delivers_paths_to_a_stock_engine() {
     node.logs_with("shop_web", ODD);
     daemon.stop();
 }
+
+/// The task and its values are each about half of the largest message that a worker accepts.
+#[test]
+fn worker_receives_a_task_with_many_long_paths() {
+    let Some([manager, worker]) = cluster::nodes() else { return };
+    let _daemons = [manager.start_cluster(), worker.start()];
+    cluster::add_worker(&worker, &manager);
+    let (long, file) = (vec!["a".repeat(255); 4].join("/"), manager.scratch().path("env"));
+    manager.secret(&long, b"x");
+    let variables = (0..20).map(|at| format!("V{at}={}", "v".repeat(50_000)));
+    std::fs::write(&file, Vec::from_iter(variables).join("\n")).unwrap();
+    let large = ["b", "c", "d", "e"].map(|name| {
+        manager.secret(name, &vec![1; 510_000]);
+        format!("--secret={name}")
+    });
+    let grants = (0..990).map(|at| format!("--secret=source={long},target={at:0250}")).chain(large);
+    let line = format!(
+        "service create -d --name web --constraint node.role==worker --env-file {} {} -- echo started",
+        file.display(),
+        Vec::from_iter(grants).join(" ")
+    );
+    manager.coffer(&Vec::from_iter(line.split(' '))).assert_ok();
+    manager.logs_with("web", "started");
+}
