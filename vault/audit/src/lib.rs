@@ -47,7 +47,7 @@ pub use filter::{Filter, OPEN_CALL, Page, Span};
 use queue::RecordQueue;
 pub use record::{Record, RemovedObject};
 pub use refusal::code_of;
-pub use repeats::ReadKey;
+pub use repeats::{ReadAllowance, ReadKey};
 pub use sink::Sink;
 use writer_thread::{WriterGuard, WriterThread};
 
@@ -247,13 +247,13 @@ impl Audit {
     }
 
     /// Starts counting the repeats of a read that has been committed to the Raft log.
-    pub fn allow_repeats(&self, key: ReadKey) {
+    pub fn allow_repeats(&self, key: ReadKey, allowance: Option<ReadAllowance>) {
         if let Some(shared) = &self.0 {
-            shared.waiting.allow_repeats(key);
+            shared.waiting.allow_repeats(key, allowance);
         }
     }
 
-    /// Counts a read if it repeats one from the last minute. If this returns false, the read must
+    /// Counts a read if it repeats one whose window is open. If this returns false, the read must
     /// go through the Raft log.
     pub fn count_repeat(
         &self,

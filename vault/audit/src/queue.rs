@@ -11,7 +11,7 @@ use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
 use super::aggregate::Aggregator;
-use super::repeats::{ReadKey, Repeats};
+use super::repeats::{ReadAllowance, ReadKey, Repeats};
 use super::{Record, RecordedCall};
 
 /// The maximum time for which the record of a read-only call is buffered. This bounds how much a
@@ -77,12 +77,12 @@ impl RecordQueue {
         Ok(())
     }
 
-    pub(super) fn allow_repeats(&self, key: ReadKey) {
+    pub(super) fn allow_repeats(&self, key: ReadKey, allowance: Option<ReadAllowance>) {
         let mut pending = self.pending.lock();
         if pending.is_idle() {
             self.work.notify_one();
         }
-        let replaced = pending.repeats.open(key, clock::now().secs());
+        let replaced = pending.repeats.open(key, allowance, clock::now().secs());
         pending.records.extend(replaced);
     }
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
+use coffer_core::limits::READS;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
 use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::{Rate, TokenBucket};
@@ -16,8 +18,12 @@ use coffer_core::token_bucket::{Rate, TokenBucket};
 use super::Record;
 
 const WINDOW_SECS: u64 = 60;
+/// The window for a caller that has used over half of its read allowance. Each window costs one
+/// read, so longer ones let it poll more secrets without writing more records.
+const LONG_WINDOW_SECS: u64 = 3_600;
 /// The limit on versions in all open windows. Further reads go through the Raft log each time.
 const VERSIONS_MAX: usize = 100_000;
+const CALLER_VERSIONS_MAX: usize = VERSIONS_MAX / 5;
 /// The limit on counts that are written for a query before their window closes. Without it, a
 /// caller could alternate reads and queries to fill the log.
 const EARLY_RECORDS: Rate = Rate { burst: 1_000, every_secs: 10 };
@@ -42,43 +48,71 @@ impl ReadKey {
     }
 }
 
+/// The caller that a read was charged to, and how many reads it has left. Root has no allowance.
+#[derive(Clone, Copy)]
+pub struct ReadAllowance {
+    pub caller: LimitKey,
+    pub left: u64,
+}
+
 /// The open windows of all callers.
 pub(super) struct Repeats {
     windows: BTreeMap<ReadKey, Window>,
     versions: usize,
+    versions_by_caller: BTreeMap<Option<LimitKey>, usize>,
     early: TokenBucket,
     swept_at_secs: u64,
 }
 
 struct Window {
+    caller: Option<LimitKey>,
     opened_at_secs: u64,
+    length_secs: u64,
     counted: Option<Box<Record>>,
 }
 
 impl Window {
     fn is_open(&self, now_secs: u64) -> bool {
-        now_secs.abs_diff(self.opened_at_secs) < WINDOW_SECS
+        now_secs.abs_diff(self.opened_at_secs) < self.length_secs
     }
 }
 
 impl Default for Repeats {
     fn default() -> Self {
         let early = TokenBucket::new(EARLY_RECORDS, 0);
-        Self { windows: BTreeMap::new(), versions: 0, early, swept_at_secs: 0 }
+        Self {
+            windows: BTreeMap::new(),
+            versions: 0,
+            versions_by_caller: BTreeMap::new(),
+            early,
+            swept_at_secs: 0,
+        }
     }
 }
 
 impl Repeats {
     /// Opens a window if there is room. Returns the count of the window that it replaces.
-    pub(super) fn open(&mut self, key: ReadKey, now_secs: u64) -> Option<Record> {
-        if !self.windows.contains_key(&key) {
-            if key.versions.is_empty() || self.versions + key.versions.len() > VERSIONS_MAX {
-                return None;
-            }
-            self.versions += key.versions.len();
+    pub(super) fn open(
+        &mut self,
+        key: ReadKey,
+        allowance: Option<ReadAllowance>,
+        now_secs: u64,
+    ) -> Option<Record> {
+        let is_low = allowance.is_some_and(|it| it.left < u64::from(READS.burst / 2));
+        let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
+        if let Some(window) = self.windows.get_mut(&key) {
+            (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
+            return window.counted.take().map(|record| *record);
         }
-        let replaced = self.windows.insert(key, Window { opened_at_secs: now_secs, counted: None });
-        Some(*replaced?.counted?)
+        let (caller, added) = (allowance.map(|it| it.caller), key.versions.len());
+        let own = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
+        if added > 0 && own <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX {
+            self.versions += added;
+            self.versions_by_caller.insert(caller, own);
+            let window = Window { caller, opened_at_secs: now_secs, length_secs, counted: None };
+            self.windows.insert(key, window);
+        }
+        None
     }
 
     /// Counts a read, or returns false if it has no open window.
@@ -117,8 +151,12 @@ impl Repeats {
         }
         for (key, window) in self.windows.extract_if(.., |_, it| all || !it.is_open(now_secs)) {
             self.versions -= key.versions.len();
+            self.versions_by_caller
+                .entry(window.caller)
+                .and_modify(|own| *own -= key.versions.len());
             taken.extend(window.counted.map(|record| *record));
         }
+        self.versions_by_caller.retain(|_, own| *own > 0);
         taken
     }
 
@@ -160,7 +198,7 @@ mod tests {
     #[test]
     fn repeats_share_one_record_for_a_minute() {
         let mut repeats = Repeats::default();
-        repeats.open(key(1), 100);
+        repeats.open(key(1), None, 100);
         for (secs, is_counted) in [(100, true), (159, true), (160, false), (5, false)] {
             assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
         }
@@ -174,22 +212,54 @@ mod tests {
     #[test]
     fn queries_cannot_turn_every_repeat_into_a_record() {
         let (mut repeats, mut written) = (Repeats::default(), 0);
-        repeats.open(key(1), 0);
+        repeats.open(key(1), None, 0);
         for _ in 0..3_000 {
             count(&mut repeats, &key(1), 0);
             written += repeats.take_early(0).len();
         }
-        assert_eq!((written, repeats.open(key(1), 60).unwrap().times), (1_000, 2_000));
+        assert_eq!((written, repeats.open(key(1), None, 60).unwrap().times), (1_000, 2_000));
     }
 
     #[test]
     fn no_window_opens_while_the_table_is_full() {
         let mut repeats = Repeats::default();
-        repeats.open(key(VERSIONS_MAX), 0);
+        for uid in 1..=5 {
+            let allowance = ReadAllowance { caller: LimitKey::User(uid), left: u64::MAX };
+            repeats.open(ReadKey { uid, ..key(CALLER_VERSIONS_MAX) }, Some(allowance), 0);
+        }
         for (secs, is_counted) in [(1, false), (60, true)] {
             repeats.take_closed(secs, false);
-            repeats.open(key(1), secs);
+            repeats.open(key(1), None, secs);
             assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
+        }
+    }
+
+    #[test]
+    fn one_caller_cannot_take_all_windows() {
+        let mut repeats = Repeats::default();
+        for (uid, versions, secs, is_counted) in
+            [(1, CALLER_VERSIONS_MAX, 0, true), (1, 1, 0, false), (2, 2, 0, true), (1, 1, 60, true)]
+        {
+            let allowance = ReadAllowance { caller: LimitKey::User(uid), left: u64::MAX };
+            repeats.take_closed(secs, false);
+            repeats.open(key(versions), Some(allowance), secs);
+            assert_eq!(count(&mut repeats, &key(versions), secs), is_counted, "{uid} at {secs}");
+        }
+    }
+
+    #[test]
+    fn polling_thousands_of_secrets_stays_within_the_read_limit() {
+        let (mut repeats, mut bucket) = (Repeats::default(), TokenBucket::new(READS, 0));
+        for secs in (0..4 * LONG_WINDOW_SECS).step_by(300) {
+            for number in 0..3_000 {
+                let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, number)]);
+                if !count(&mut repeats, &key, secs) {
+                    assert!(bucket.has_tokens(secs), "at {secs}");
+                    bucket.take(1);
+                    let (caller, left) = (LimitKey::User(1), bucket.left(secs));
+                    repeats.open(key, Some(ReadAllowance { caller, left }), secs);
+                }
+            }
         }
     }
 }

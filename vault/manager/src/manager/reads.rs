@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use coffer_audit::ReadKey;
+use coffer_audit::{ReadAllowance, ReadKey};
 use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
@@ -68,9 +68,9 @@ impl Manager {
             let first = self.first_reads.of(key.clone(), Mutex::default);
             let _first = first.lock().await;
             if !self.audit.count_repeat(&key, &actor, attribute) {
-                self.charge_read(&context, rights, count)?;
+                let allowance = self.charge_read(&context, rights, count)?;
                 let index = Box::pin(self.act_for(context, action)).await?.index;
-                self.audit.allow_repeats(key);
+                self.audit.allow_repeats(key, allowance);
                 return Ok(index);
             }
         }
@@ -87,9 +87,11 @@ impl Manager {
         context: &RequestContext,
         rights: &Rights,
         values: usize,
-    ) -> Result<(), CallError> {
-        let Some(key) = limit_key(context, rights) else { return Ok(()) };
-        (0..=values / VALUES_PER_READ).try_for_each(|_| self.count(RateLimitKind::Reads, key))
+    ) -> Result<Option<ReadAllowance>, CallError> {
+        let Some(key) = limit_key(context, rights) else { return Ok(None) };
+        (0..=values / VALUES_PER_READ).try_for_each(|_| self.count(RateLimitKind::Reads, key))?;
+        let left = self.rate_limits.left(RateLimitKind::Reads, key, self.now().secs());
+        Ok(Some(ReadAllowance { caller: key, left }))
     }
 
     /// Decrypts a version of a secret or config into guarded memory. If the version comes from an
