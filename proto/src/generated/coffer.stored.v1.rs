@@ -1426,6 +1426,8 @@ pub struct Lease {
     pub issued_at: u64,
     #[prost(message, optional, tag = "3")]
     pub terms: ::core::option::Option<LeaseTerms>,
+    #[prost(uint64, tag = "4")]
+    pub renewed_at: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseTerms {

@@ -30,6 +30,8 @@ pub struct Lease {
     /// The session or access token that created this session. A login has no parent.
     pub parent: Option<KeyDigest>,
     pub issued_at: Timestamp,
+    /// The time of the latest renewal, or `issued_at` if there was none.
+    pub renewed_at: Timestamp,
     pub terms: LeaseTerms,
 }
 
@@ -61,7 +63,7 @@ impl Lease {
     /// Returns the lease of a program's login.
     pub(super) fn of_login(max_ttl_ns: u64, now: Timestamp) -> Self {
         let terms = LeaseTerms { ttl_ns: PROGRAM_SESSION_NS, max_ttl_ns, is_renewable: true };
-        Self { parent: None, issued_at: now, terms }
+        Self { parent: None, issued_at: now, renewed_at: now, terms }
     }
 
     /// Returns the expiry for a requested lifetime. It is at most a working day away, so that
@@ -132,7 +134,7 @@ impl Policy {
         for _ in 0..ANCESTORS_MAX {
             let Some(key) = next else { break };
             let (owner, parent) = self.session_or_token(&key)?;
-            // After a logout, the parent's TLS key can be registered again by another login.
+            // An access token could be added whose digest is the key of a revoked parent.
             if owner.id != identity.id || parent.by != session.by {
                 return None;
             }
@@ -144,6 +146,12 @@ impl Policy {
         }
         session.until = session.until.min(identity.until);
         next.is_none().then_some((identity, session))
+    }
+
+    /// Returns the login or access token that a session descends from, which may be itself.
+    pub fn root_ancestor(&self, key: KeyDigest) -> KeyDigest {
+        let parent = |key: KeyDigest| self.programs.find(&key)?.1.lease?.parent;
+        (0..ANCESTORS_MAX).fold(key, |key, _| parent(key).unwrap_or(key))
     }
 
     /// Looks up a key, ignoring its ancestors. An access token acts as its own session.
@@ -185,7 +193,7 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&key)?;
         let (identity, Session { by, .. }) = self.valid_session(&parent, now)?;
-        let mut lease = Lease { parent: Some(parent), issued_at: now, terms };
+        let mut lease = Lease { parent: Some(parent), issued_at: now, renewed_at: now, terms };
         let until = lease.expiry(0, now);
         lease.terms.ttl_ns = until.nanos().saturating_sub(now.nanos());
         self.programs.make_room(PROGRAM_SESSIONS_MAX, now);
@@ -208,12 +216,13 @@ impl Policy {
         let until = renewable
             .ok_or_else(|| RefusalKind::Invalid.because("lease is not renewable"))?
             .expiry(ttl_ns, now);
+        let lease = lease.map(|lease| Lease { renewed_at: now, ..lease });
         let renewed = Session { lease, ..Session::new(key, by, until) };
         self.programs.insert(identity.name.clone(), renewed);
         Ok(())
     }
 
-    fn valid_session(
+    pub(super) fn valid_session(
         &self,
         key: &KeyDigest,
         now: Timestamp,

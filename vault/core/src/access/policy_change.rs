@@ -216,7 +216,7 @@ impl Policy {
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
             PolicyChange::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
             PolicyChange::Session(change) => next.change_session(*change, now)?,
-            PolicyChange::Logout(key) => next.log_out(key, now),
+            PolicyChange::Logout(key) => next.log_out(key, now)?,
             PolicyChange::SetIssuer(issuer) => next.set_issuer(issuer)?,
             PolicyChange::RemoveIssuer { name, force } => next.remove_issuer(name, *force)?,
             PolicyChange::JwtLogin(entry) => next.log_in_with_jwt(entry, now)?,
@@ -498,17 +498,22 @@ impl Policy {
             RefusalKind::Invalid
                 .because("this key was already used for a session: generate a new one")
         };
-        self.session(key).map_or(Ok(()), |_| Err(used()))
+        // Reusing the key of a revoked session would revive its children.
+        let is_used = self.session(key).is_some() || self.programs.has_children(key);
+        if is_used { Err(used()) } else { Ok(()) }
     }
 
-    fn log_out(&mut self, key: &KeyDigest, now: Timestamp) {
+    fn log_out(&mut self, key: &KeyDigest, now: Timestamp) -> Result<(), AccessRefusal> {
+        // Logouts have no rate limit, so only one per session may succeed.
+        self.valid_session(key, now)?;
         self.programs.remove(key);
-        let Some(identity) = self.owner(&Credential::Session(*key)) else { return };
+        let Some(identity) = self.owner(&Credential::Session(*key)) else { return Ok(()) };
         let mut identity = Identity::clone(identity);
         for session in identity.sessions.iter_mut().filter(|session| session.key == *key) {
             session.until = session.until.min(now);
         }
         self.put_identity(identity);
+        Ok(())
     }
 
     /// Revokes all sessions and invitations.

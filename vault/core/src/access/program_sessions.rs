@@ -1,6 +1,7 @@
 //! The sessions of pipelines and other programs. One identity can have thousands, so they are
 //! stored separately from people's sessions and have their own limit. Reaching the limit never
-//! causes a login to fail. Instead, the identity with the most sessions loses its oldest session.
+//! causes a login to fail. Instead, the identity with the most sessions loses the one that was least
+//! recently issued or renewed. Children of a revoked session cannot be renewed, so they age out.
 
 use std::sync::Arc;
 
@@ -15,16 +16,19 @@ use crate::time::Timestamp;
 /// that sessions are cleaned up faster than they are created.
 const DROPPED_WITH_EACH_LOGIN: usize = 4;
 
-type Expiries = OrdSet<(Timestamp, KeyDigest)>;
+type ByTime = OrdSet<(Timestamp, KeyDigest)>;
 
-/// All program sessions. Invariant: the four indexes describe the same sessions, and no identity
-/// has an empty entry.
+/// All program sessions. Invariant: all indexes describe the same sessions, and no identity has
+/// an empty entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ProgramSessions {
     by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
-    by_end: Expiries,
-    by_identity: OrdMap<SubjectName, Expiries>,
+    by_end: ByTime,
+    /// Each identity's sessions, in the order of eviction.
+    by_identity: OrdMap<SubjectName, ByTime>,
     counts: OrdSet<(usize, SubjectName)>,
+    /// Pairs of a parent, which may be gone, and its child.
+    children: OrdSet<(KeyDigest, KeyDigest)>,
 }
 
 impl ProgramSessions {
@@ -39,6 +43,11 @@ impl ProgramSessions {
 
     pub(super) fn keys_of(&self, name: &SubjectName) -> impl Iterator<Item = &KeyDigest> {
         self.by_identity.get(name).into_iter().flatten().map(|(_, key)| key)
+    }
+
+    pub(super) fn has_children(&self, key: &KeyDigest) -> bool {
+        let first = (*key, KeyDigest::from_bytes([0; 32]));
+        self.children.range(first..).next().is_some_and(|(parent, _)| parent == key)
     }
 
     /// Evicts sessions so that fewer than `max` remain.
@@ -58,7 +67,8 @@ impl ProgramSessions {
         self.remove(&session.key);
         let end = (session.until, session.key);
         self.by_end.insert(end);
-        self.change_own(&name, |own| own.insert(end));
+        self.change_own(&name, |own| own.insert(eviction_order(&session)));
+        self.children.extend(parent_link(&session));
         self.by_key.insert(session.key, Arc::new((name, session)));
     }
 
@@ -66,7 +76,10 @@ impl ProgramSessions {
         let Some(removed) = self.by_key.remove(key) else { return };
         let end = (removed.1.until, *key);
         self.by_end.remove(&end);
-        self.change_own(&removed.0, |own| own.remove(&end));
+        self.change_own(&removed.0, |own| own.remove(&eviction_order(&removed.1)));
+        if let Some(link) = parent_link(&removed.1) {
+            self.children.remove(&link);
+        }
     }
 
     /// Removes an identity's sessions that match the predicate.
@@ -78,7 +91,7 @@ impl ProgramSessions {
         }
     }
 
-    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut Expiries) -> T) {
+    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut ByTime) -> T) {
         let mut own = self.by_identity.remove(name).unwrap_or_default();
         self.counts.remove(&(own.len(), name.clone()));
         change(&mut own);
@@ -89,10 +102,18 @@ impl ProgramSessions {
     }
 }
 
+fn eviction_order(session: &Session) -> (Timestamp, KeyDigest) {
+    (session.lease.map_or(session.until, |lease| lease.renewed_at), session.key)
+}
+
+fn parent_link(session: &Session) -> Option<(KeyDigest, KeyDigest)> {
+    Some((session.lease?.parent?, session.key))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{SessionOrigin, TokenDigest};
+    use crate::access::{Lease, SessionOrigin, TokenDigest};
 
     #[test]
     fn full_table_evicts_oldest_session_of_busiest_identity() {
@@ -113,5 +134,22 @@ mod tests {
             sessions.remove_of(&name, |_| true);
         }
         assert_eq!(sessions, ProgramSessions::default());
+    }
+
+    #[test]
+    fn long_lived_orphan_is_evicted_before_fresh_and_renewed_logins() {
+        let (name, at) = (SubjectName::parse("ci").unwrap(), Timestamp::from_nanos);
+        let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
+        for (n, parent, renewed, until) in
+            [(1, None, 4, 14), (2, Some(key(9)), 2, 122), (3, None, 3, 13)]
+        {
+            let lease =
+                Lease { parent, renewed_at: at(renewed), ..Lease::of_login(0, at(u64::from(n))) };
+            let session =
+                Session::new(key(n), SessionOrigin::Token(TokenDigest([0; 32])), at(until));
+            sessions.insert(name.clone(), Session { lease: Some(lease), ..session });
+        }
+        sessions.make_room(3, at(5));
+        assert!(sessions.keys_of(&name).eq(&[key(3), key(1)]) && !sessions.has_children(&key(9)));
     }
 }

@@ -37,6 +37,7 @@ pub(super) fn lease_to(lease: Lease) -> stored::Lease {
     stored::Lease {
         parent: lease.parent.map(|key| key.bytes().to_vec()),
         issued_at: lease.issued_at.nanos(),
+        renewed_at: lease.renewed_at.nanos(),
         terms: Some(terms_to(lease.terms)),
     }
 }
@@ -45,6 +46,7 @@ pub(super) fn lease_from(lease: &stored::Lease) -> Result<Lease, CodecError> {
     Ok(Lease {
         parent: lease.parent.as_deref().map(key_from).transpose()?,
         issued_at: Timestamp::from_nanos(lease.issued_at),
+        renewed_at: Timestamp::from_nanos(lease.renewed_at),
         terms: terms_from(lease.terms)?,
     })
 }

@@ -34,7 +34,6 @@ fn descendants_are_revoked_with_their_ancestor() {
     for (parent, ending) in [
         ("bob", vec![log_out("bob")]),
         ("job", vec![log_out("job")]),
-        ("job", vec![log_out("job"), log_in("job", "bob", None)]),
         ("job", vec![unset(github(), true)]),
         ("t", vec![log_out("a")]),
         ("t", vec![change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("t"))))]),
@@ -129,5 +128,36 @@ fn extra_audiences_are_bounded_and_only_for_programs() {
     ] {
         let issuer = Issuer { audiences: vec![audience.to_owned(); count], ..issuer };
         assert_eq!(world.by("alice", set(issuer)).is_ok(), is_accepted, "{count} of {audience}");
+    }
+}
+
+#[test]
+fn revoked_key_cannot_log_in_again_to_revive_its_children() {
+    let mut world = logged_in();
+    world.root([child("a", "job", TERMS), log_out("job")]);
+    for login in [job("job"), log_in("job", "bob", None)] {
+        assert!(world.apply(None, login).unwrap_err().to_string().contains("already used"));
+        assert!(!is_in(&world, "a"));
+    }
+}
+
+#[test]
+fn only_the_first_logout_succeeds() {
+    let mut world = logged_in();
+    for name in ["bob", "job"] {
+        assert_eq!(world.by(name, log_out(name)), Ok(()));
+        assert!(world.by(name, log_out(name)).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn renewal_records_its_time_and_keeps_the_root_ancestor() {
+    let mut world = logged_in();
+    world.root([child("a", "t", TERMS), child("b", "a", TERMS)]);
+    world.now = world.later(1);
+    world.root([renew("b", 0)]);
+    assert_eq!(world.rights("b").session().unwrap().lease.unwrap().renewed_at, world.now);
+    for (name, root) in [("b", "t"), ("t", "t"), ("job", "job")] {
+        assert_eq!(world.state.policy().root_ancestor(key_of(name)), key_of(root));
     }
 }
