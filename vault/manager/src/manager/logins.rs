@@ -220,8 +220,10 @@ impl Manager {
         state: &State,
         change: SessionChange,
     ) -> Result<u64, CallError> {
-        if let Some(key) = limit_key(&context, &self.rights(state, &context)) {
-            self.count(RateLimitKind::SessionChanges, key)?;
+        let rights = self.rights(state, &context);
+        if let Some((identity, session)) = limit_key(&context, &rights).zip(rights.session()) {
+            let root = LimitKey::Client(*state.policy().root_ancestor(session.key).bytes());
+            self.rate_limits.take_session_change(root, identity, self.now().secs())?;
         }
         self.propose_login(context, state.policy(), PolicyChange::Session(change)).await
     }

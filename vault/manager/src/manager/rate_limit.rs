@@ -29,6 +29,7 @@ pub enum RateLimitKind {
     ProgramLogins,
     JwtLogins,
     SessionChanges,
+    SessionTreeChanges,
     Guesses,
     AcmeAccount,
     AcmeKey,
@@ -48,7 +49,7 @@ impl RateLimitKind {
             Self::Reads => READS,
             Self::Logins => LOGINS,
             Self::ProgramLogins | Self::SessionChanges => PROGRAM_LOGINS,
-            Self::JwtLogins => JWT_LOGINS,
+            Self::JwtLogins | Self::SessionTreeChanges => JWT_LOGINS,
             Self::Guesses => GUESSES,
             Self::AcmeAccount => ACCOUNT_CHANGES,
             Self::AcmeKey => KEY_CHANGES,
@@ -64,6 +65,7 @@ impl RateLimitKind {
             Self::Logins | Self::ProgramLogins => "logins",
             Self::JwtLogins => "logins with this JWT",
             Self::SessionChanges => "child tokens and renewals",
+            Self::SessionTreeChanges => "child tokens and renewals from this login or access token",
             Self::Guesses => "wrong guesses of a value",
             Self::AcmeAccount => "changes by this ACME account",
             Self::AcmeKey => "changes by the accounts of this ACME key",
@@ -108,6 +110,18 @@ impl RateLimits {
         Ok(())
     }
 
+    /// Counts a child token or renewal. The session's root ancestor is charged first, so that one
+    /// looping client cannot use up the allowance of its whole identity.
+    pub(super) fn take_session_change(
+        &self,
+        root: LimitKey,
+        identity: LimitKey,
+        now_secs: u64,
+    ) -> Result<(), AccessRefusal> {
+        self.take(RateLimitKind::SessionTreeChanges, root, now_secs)?;
+        self.take(RateLimitKind::SessionChanges, identity, now_secs)
+    }
+
     /// Refunds one call.
     pub(super) fn refund(&self, what: RateLimitKind, key: LimitKey) {
         if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
@@ -144,5 +158,15 @@ mod tests {
             let burst = usize::try_from(rate.burst).unwrap();
             assert_eq!([taken(1, 0), taken(2, 0), taken(1, rate.every_secs)], [burst, burst, 1]);
         }
+    }
+
+    #[test]
+    fn looping_session_leaves_half_of_its_identitys_allowance() {
+        let limits = RateLimits::default();
+        let taken = [1, 2, 3].map(|n| {
+            let (root, identity) = (LimitKey::Client([n; 32]), LimitKey::User(1));
+            (0..20_000).filter(|_| limits.take_session_change(root, identity, 0).is_ok()).count()
+        });
+        assert_eq!(taken, [5_000, 5_000, 0]);
     }
 }
