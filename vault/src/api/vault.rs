@@ -17,6 +17,7 @@ use coffer_core::audit::attribution::Attribution;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
 use coffer_os::clock;
+use coffer_pki::public::KeyDigest;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -85,7 +86,7 @@ impl VaultServer {
         match (rights.identity(), rights.require_login_from(address)) {
             (Some(identity), Ok(())) => {
                 coffer_vault::attach_token(&mut head.extensions, token);
-                Ok(Peer::remote(Proof::Key(key), LimitKey::Identity(identity.id), address))
+                Ok(with_token(of, key, LimitKey::Identity(identity.id), address))
             }
             (Some(_), Err(refused)) => Err(self.refuse(&rights, address, &refused.text)),
             (None, _) => Err(self.refuse(&rights, address, "unknown or revoked token")),
@@ -133,7 +134,7 @@ impl VaultServer {
         let late = |_| Status::invalid_argument("the request body did not arrive in time");
         let (body, _reserved) =
             timeout(public::READ_TIMEOUT, self.receive(&sender, body)).await.map_err(late)??;
-        let key = sender.counted_as;
+        let key = response_quota(&sender);
         let calls = self.calls.clone().map_request(move |mut call: Request<tonic::body::Body>| {
             call.extensions_mut().insert(sender.clone());
             call
@@ -214,6 +215,18 @@ pub(super) fn is_request(bytes: &[u8]) -> bool {
     bytes.split(|byte| *byte == b' ').nth(1).is_some_and(|path| path.starts_with(PREFIX.as_bytes()))
 }
 
+/// Returns a peer that has only a token's rights. A local peer keeps its user and process for the
+/// audit log.
+fn with_token(of: &Peer, key: KeyDigest, counted_as: LimitKey, address: IpAddr) -> Peer {
+    Peer { proof: Some(Proof::Key(key)), counted_as, address: Some(address), ..of.clone() }
+}
+
+/// Returns the quota for a sender's responses. Anonymous senders share one, because they can
+/// connect from any number of addresses.
+fn response_quota(sender: &Peer) -> LimitKey {
+    if sender.proof == Some(Proof::Anonymous) { LimitKey::Strangers } else { sender.counted_as }
+}
+
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX)
 }
@@ -226,5 +239,30 @@ async fn discard(mut body: BodyDataStream) {
         && let Some(Ok(part)) = body.next().await
     {
         bytes += part.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::authorize::caller;
+
+    #[test]
+    fn anonymous_senders_share_one_response_quota() {
+        for address in [[10; 4], [11; 4]].map(IpAddr::from) {
+            let sender = Peer::remote(Proof::Anonymous, address.into(), address);
+            assert_eq!(response_quota(&sender), LimitKey::Strangers);
+        }
+    }
+
+    #[test]
+    fn token_on_the_socket_keeps_the_user_but_not_its_rights() {
+        let (uid, pid) = (rustix::process::geteuid().as_raw(), Some(7));
+        let (counted_as, login_user) = (LimitKey::User(uid), Some("alice".into()));
+        let local = Peer { uid, pid, counted_as, proof: None, address: None, login_user };
+        let key = KeyDigest::from_bytes([1; 32]);
+        let sender = with_token(&local, key, counted_as, Ipv4Addr::LOCALHOST.into());
+        assert_eq!((sender.uid, sender.pid, &sender.login_user), (uid, pid, &local.login_user));
+        assert!(caller(&local, false).owns_daemon() && !caller(&sender, false).owns_daemon());
     }
 }
