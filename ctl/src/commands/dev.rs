@@ -96,7 +96,7 @@ fn next_steps(host: &Host) -> String {
     };
     format!(
         "The cluster stays up until Ctrl-C. To explore it from a second terminal:\n\n{path}  export COFFER_HOST={}\n  coffer service ps first-service\n  coffer secret inspect first-secret       (shows everything but the value)\n  coffer secret versions first-secret\n  coffer secret rollback first-secret      (restores the first value)\n  coffer secret rm first-secret            (fails, because a service uses it)\n",
-        quoted(&host.to_string())
+        quoted(host.to_string())
     )
 }
 

@@ -73,6 +73,7 @@ fn largest_request_fits_the_storage_limit() {
         name: value.spec.as_ref().unwrap().name.clone(),
         labels: value.spec.as_ref().unwrap().labels.clone(),
         limit: 5,
+        fields: None,
         sealed: Some(stored::Sealed { epoch: 1, nonce: vec![1; 24], text: vec![1; 17].into() }),
         is_template: true,
         driver: None,

@@ -65,7 +65,7 @@ pub fn as_raw(
     object: &Plaintext,
 ) -> Result<Option<Plaintext>, ValueTooLarge> {
     let current = secret.and_then(Versioned::current_version);
-    let prefers_raw = current.map_or(!name.is_path(), |version| !version.form.is_object());
+    let prefers_raw = current.map_or_else(|| !name.is_path(), |version| !version.form.is_object());
     let raw = prefers_raw.then(|| fields::unwrap_raw(object)).flatten();
     let bytes = raw.as_ref().unwrap_or(object).expose().len();
     if bytes >= SECRET_BYTES_END {

@@ -51,7 +51,7 @@ mod tests {
             ("a'b,c'", &["a'b", "c'"]),
             ("'a,b'c", &["'a", "b'c"]),
         ] {
-            assert_eq!(Vec::from_iter(split(text, '\'', |one| one == ',')), expected, "{text}");
+            assert_eq!(split(text, '\'', |one| one == ',').collect::<Vec<_>>(), expected, "{text}");
         }
     }
 }

@@ -61,7 +61,7 @@ impl VaultServer {
     /// the connection, even if it is invalid or has fewer rights.
     pub(super) async fn identify(&self, head: &mut Parts, of: &Peer) -> Result<Peer, Status> {
         let token = coffer_vault::take_token(&mut head.headers);
-        let address = of.address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = of.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         if coffer_vault::is_public(head.uri.path()) {
             return Ok(Peer::remote(Proof::Anonymous, of.counted_as, address));
         }

@@ -128,7 +128,7 @@ impl History<'_> {
     /// Describes what cannot be copied from the versions after `current`.
     fn losses(&self, current: u32) -> String {
         let deleted = self.missing(current).filter(|one| !one.is_readable && !one.is_destroyed);
-        let deleted = Vec::from_iter(deleted.map(|one| format!("v{}", one.number))).join(", ");
+        let deleted = deleted.map(|one| format!("v{}", one.number)).collect::<Vec<_>>().join(", ");
         let mut notes = Vec::new();
         if !deleted.is_empty() {
             notes.push(format!("no value for {deleted}: deleted at the source"));

@@ -28,7 +28,8 @@ pub(super) struct Settings {
 #[derive(Deserialize)]
 struct Metadata {
     current_version: u32,
-    custom_metadata: Option<Labels>,
+    #[serde(rename = "custom_metadata")]
+    labels: Option<Labels>,
     versions: BTreeMap<u32, Version>,
 }
 
@@ -81,7 +82,7 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
         versions: data.versions.into_iter().map(version).collect::<Option<_>>()?,
         current: data.current_version,
         settings: Some(settings),
-        labels: data.custom_metadata.unwrap_or_default(),
+        labels: data.labels.unwrap_or_default(),
         ..Default::default()
     })
 }

@@ -51,7 +51,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             "use lookup-self, renew-self or revoke-self, or `coffer access suspend`",
         )),
         ["auth", _, .., "login"] => log_in(request).await,
-        ["auth", _, .., "login", _] | ["auth", _, .., "oidc", _] => Err(Failure::unsupported(
+        ["auth", _, .., "login" | "oidc", _] => Err(Failure::unsupported(
             "password or browser logins through Vault's API",
             "run `coffer login`, then `coffer context env`",
         )),

@@ -154,12 +154,8 @@ impl PolicyFile {
                     user.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
                 let (host, uid) =
                     user.ok_or("expected a manager and a user ID, as in host-1:1000")?;
-                self.users.push(UserLine {
-                    line,
-                    name: subject(name)?,
-                    host: host.to_owned(),
-                    uid,
-                });
+                let (name, host) = (subject(name)?, host.to_owned());
+                self.users.push(UserLine { line, name, host, uid });
                 Ok(())
             }
             [word @ ("can" | "cannot"), name, verb, object] => {

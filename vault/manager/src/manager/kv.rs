@@ -109,7 +109,7 @@ impl Manager {
             .map_err(CallError::from)?;
         let form = Form::of(key.id, raw.is_none(), value).map_err(CallError::from)?;
         let ((number, origin), ring) = (write.imported.unzip(), self.keys.ring());
-        let number = number.or(secret.map(|one| one.next)).unwrap_or(1);
+        let number = number.unwrap_or_else(|| secret.map_or(1, |one| one.next));
         let context = self.seal_context(Class::Secret, key.id, number);
         let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);
         Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))

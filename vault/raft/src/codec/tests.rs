@@ -176,12 +176,8 @@ fn actions() -> Vec<(&'static str, Action)> {
         expected: Some(2),
         form: Form::default(),
     };
-    let update = UpdateObject {
-        id,
-        expected: None,
-        labels: Some(labels()),
-        limit: Some(VersionLimit::parse(3).unwrap()),
-    };
+    let limit = Some(VersionLimit::parse(3).unwrap());
+    let update = UpdateObject { id, expected: None, labels: Some(labels()), limit };
     let resealed = vec![
         Resealed { what: SealedAt::Version(Class::Secret, id, 1), sealed: sealed(9) },
         Resealed { what: SealedAt::Own(Kind::ManagerToken), sealed: sealed(10) },

@@ -137,6 +137,7 @@ impl v1::kv_server::Kv for Daemon {
         let context = request_context(&request, &[])?;
         let v1::KvConfigureRequest { path, settings, labels, merge, label_rm } =
             request.into_inner();
+        let label_rm = BTreeSet::from_iter(label_rm);
         let (name, rules) = (kv::parse_path(&path).or_status()?, rules_change(settings)?);
         let labels =
             labels.map(|one| Labels::parse(one.labels)).transpose().map_err(RequestError::from)?;
@@ -147,9 +148,7 @@ impl v1::kv_server::Kv for Daemon {
                     state.secrets().get(key.id).ok_or_else(|| CallError::from(missing(&name)))?;
                 let mut all = secret.labels.as_map().clone();
                 all.extend(labels.unwrap_or_default().as_map().clone());
-                for key in &label_rm {
-                    all.remove(key);
-                }
+                all.retain(|key, _| !label_rm.contains(key));
                 labels = Some(Labels::parse(all).map_err(CallError::from)?)
                     .filter(|all| *all != secret.labels);
             }
@@ -173,7 +172,7 @@ impl v1::kv_server::Kv for Daemon {
         let limit = usize::try_from(*limit).ok().filter(|limit| (1..KEYS_MAX).contains(limit));
         let limit = limit.unwrap_or(KEYS_MAX);
         // No key is this long, so the rest of the cursor makes no difference.
-        let after = &after[..after.floor_char_boundary(PATH_BYTES_MAX)];
+        let (after, _) = after.split_at(after.floor_char_boundary(PATH_BYTES_MAX));
         let mut keys = view.state.keys(&rights, &folder, after, limit + 1);
         let has_more = keys.len() > limit;
         keys.truncate(limit);

@@ -271,6 +271,17 @@ pub(in crate::api) async fn remove_secret(
     ))
 }
 
+fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, RequestError> {
+    let v1::NewVersion { reference, value, expected, is_object } = version;
+    let value = parse_value(class, is_object, Plaintext::new(value))?;
+    Ok(NextVersion {
+        reference,
+        value,
+        expected: Some(expected).filter(|index| *index != 0),
+        is_object,
+    })
+}
+
 pub(in crate::api) async fn rotate_secrets(
     daemon: &Daemon,
     class: Class,
@@ -302,18 +313,8 @@ pub(in crate::api) async fn rotate_secrets(
     }
     let first = u8::try_from(canary).unwrap_or(u8::MAX);
     let readers = if keep_pending || first > 0 { Readers::First(first) } else { Readers::All };
-    let next = |version: v1::NewVersion| {
-        let is_object = version.is_object;
-        let value = parse_value(class, is_object, Plaintext::new(version.value))?;
-        let expected = Some(version.expected).filter(|index| *index != 0);
-        Ok::<_, RequestError>(NextVersion {
-            reference: version.reference,
-            value,
-            expected,
-            is_object,
-        })
-    };
-    let versions: Result<Vec<_>, _> = versions.into_iter().map(next).collect();
+    let versions: Result<Vec<_>, _> =
+        versions.into_iter().map(|one| parse_version(class, one)).collect();
     let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();
     let (context, mut versions, label) =
         context.and_then(|context| Ok((context, versions?, label?)))?;

@@ -27,7 +27,7 @@ fn canary(number: u32, json: &str) -> Action {
 /// Returns a service that is granted a field, or the whole value if `field` is empty.
 fn reader(name: &str, field: &str, version: &str) -> ServiceSpec {
     let (field, version) = (FieldName::parse(field).ok(), VersionRef::parse(version).unwrap());
-    granting(name, vec![Grant { field, version, ..grant(id_of(DB), DB, "x") }])
+    granting(name, vec![Grant { version, field, ..grant(id_of(DB), DB, "x") }])
 }
 
 /// Returns a cluster whose secret is raw in version 1, and has both fields in version 2.
