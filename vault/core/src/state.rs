@@ -106,7 +106,7 @@ pub struct State {
     index: u64,
     /// The index of the last entry that changed a node, service or task. The scheduler watches it.
     workload_index: u64,
-    /// The index of the last entry that changed an existing secret or config, for example by moving
+    /// The index of the last entry that changed a secret or config in use, for example by moving
     /// a version label. The code that delivers secrets to nodes watches this index.
     delivery_index: u64,
     /// The epoch of the data key that is used to seal new values.

@@ -100,7 +100,7 @@ impl State {
         self.nodes.get(&id)
     }
 
-    /// Returns the index of the last entry that changed an existing secret or config.
+    /// Returns the index of the last entry that changed a secret or config that is in use.
     pub fn delivery_index(&self) -> u64 {
         self.delivery_index
     }

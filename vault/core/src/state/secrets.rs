@@ -381,8 +381,10 @@ impl State {
         changed: Vec<Versioned>,
         canary: &CanaryResult,
     ) {
-        self.delivery_index = stamp.index;
         for mut object in changed {
+            if self.is_watched(&object) {
+                self.delivery_index = stamp.index;
+            }
             let before = self.values(class).table.get(object.id).cloned();
             let changes = before.and_then(|before| {
                 object.record_moves(&before, stamp.index);
@@ -399,6 +401,17 @@ impl State {
             );
             self.values_mut(class).insert(object);
         }
+    }
+
+    /// Returns whether nodes or controllers must react to a change of this object. Waking them for
+    /// any other change would recompute every node's assignments for nothing.
+    fn is_watched(&self, object: &Versioned) -> bool {
+        let id = object.id;
+        object.canary > 0
+            || self.services_granted(id).next().is_some()
+            || self.holders(id).next().is_some()
+            || self.driver(id).is_some()
+            || self.need_for_api_secret(id).is_some()
     }
 
     /// Stores re-encrypted values, skipping any that are not sealed under the current data key. A

@@ -160,12 +160,16 @@ fn desired_and_reported_task_states_only_advance() {
 #[test]
 fn change_indexes_track_the_last_relevant_entry() {
     let mut state = with_secret();
+    let spec = Box::new(granting("web", vec![grant(id(5), "a", "a")]));
+    state.run(7, at(25, Action::Service(ServiceAction::Create(id(7).into(), spec))));
     let before = state.workload_index();
     let version = new_version(5, 2);
     state.run(8, at(30, rotate(vec![version])));
     assert_eq!((state.index(), state.delivery_index()), (8, 8));
     state.run(9, at(40, create_secret(6, "b")));
     assert_eq!((state.index(), state.delivery_index()), (9, 8), "a new secret has no readers yet");
+    state.run(10, at(50, rotate(vec![new_version(6, 2)])));
+    assert_eq!(state.delivery_index(), 8, "no node needs an ungranted secret");
     assert_eq!(state.workload_index(), before);
     assert_eq!(state.of_class(Class::Secret).len(), 2);
     assert_eq!(state.of_class(Class::Config).len(), state.configs().len());
