@@ -31,6 +31,9 @@ impl Rights {
         let needs = state.needs_to_transfer(how, source.id, target);
         needs.iter().try_for_each(|need| self.require(need))?;
         state.require_transferable(how, source, target)?;
+        if how == Transfer::Copy {
+            state.refuse_deleted(source, source.current(), state.clock)?;
+        }
         Ok(source)
     }
 }

@@ -161,7 +161,13 @@ impl State {
     ) -> Result<(), Refusal> {
         let (kind, name) = (Class::Secret.into(), secret.name.clone());
         let following = self.services_granted(secret.id).filter(|service| {
-            let grants = service.spec.task.grants.iter().filter(|grant| grant.object == secret.id);
+            let running =
+                self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
+            let indexes: BTreeSet<_> =
+                running.map(|task| task.spec_index).chain([service.spec_index]).collect();
+            let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
+            let grants =
+                specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == secret.id);
             let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
             versions.any(|version| numbers.contains(&version.number))
         });

@@ -1,6 +1,7 @@
 //! Tests that no change breaks a granted field.
 
 use super::*;
+use crate::kv::{KvAction, Mark};
 use crate::secret::canary::Decision;
 use crate::secret::fields::{FieldName, parse_object};
 use crate::state::command::{NewTask, TaskChange};
@@ -117,4 +118,13 @@ fn failing_task_does_not_regain_the_whole_object() {
     world.root([Action::Service(ServiceAction::ChangeTasks(vec![back]))]);
     let update = world.state.services().get(id).unwrap().update.as_ref().unwrap();
     assert!(update.message.contains("would restore access"), "{update:?}");
+}
+
+#[test]
+fn version_of_a_running_older_spec_cannot_be_deleted() {
+    let mut world = with_fields();
+    world.root([create(reader("shop-web", "a", "2")), start_task().1, write(3, BOTH)]);
+    world.root([update(reader("shop-web", "a", "3"))]);
+    let delete = KvAction::Mark(world.key(DB), Mark::Delete, vec![2]);
+    assert!(world.error_for("dev", Action::Secret(SecretAction::Kv(delete))).ends_with("shop-web"));
 }

@@ -44,7 +44,7 @@ impl World {
         self.root([self.put(DB, None)]);
     }
 
-    fn key(&self, name: &str) -> Key {
+    pub(super) fn key(&self, name: &str) -> Key {
         let seen = self.state.secrets().get(id_of(name)).map(|one| one.meta.version_index);
         Key { name: SecretName::parse(name).unwrap(), id: id_of(name), seen }
     }
