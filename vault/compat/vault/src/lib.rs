@@ -23,7 +23,7 @@ mod unsupported;
 use std::convert::Infallible;
 
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL};
+use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use tonic::Status;
@@ -60,8 +60,14 @@ pub fn is_public(path: &str) -> bool {
 /// A malformed credential is returned too, so that the request is rejected instead of being served
 /// with the rights of its connection.
 pub fn take_token(headers: &mut HeaderMap) -> Option<Zeroizing<String>> {
-    let own = headers.remove("x-vault-token").filter(|value| !value.is_empty());
-    let standard = headers.remove(AUTHORIZATION).filter(|value| !value.is_empty());
+    let [own, standard] = ["x-vault-token", "authorization"].map(|name| {
+        let is_ambiguous =
+            headers.get_all(name).iter().any(|value| Some(value) != headers.get(name));
+        headers
+            .remove(name)
+            .map(|value| if is_ambiguous { HeaderValue::from_static("") } else { value })
+    });
+    let own = own.filter(|value| !value.is_empty() || standard.is_none());
     let token = match &own {
         Some(value) => value.to_str().unwrap_or_default(),
         None => match standard.as_ref()?.to_str().unwrap_or_default().split_once(' ') {

@@ -1,6 +1,7 @@
 //! Tests of the parsers for paths, tokens, parameters and durations.
 
 use axum::http::HeaderName;
+use axum::http::header::AUTHORIZATION;
 
 use super::*;
 use crate::params::{Param, Params};
@@ -37,7 +38,7 @@ fn both_token_headers_are_removed() {
         ("a", "Bearer b", Some("a")),
         ("", "bearer b", Some("b")),
         ("", "Basic b", Some("")),
-        ("", "", None),
+        ("", "", Some("")),
     ] {
         let mut headers = HeaderMap::new();
         for (name, value) in [(&own, first), (&own, first), (&standard, second)] {
@@ -46,6 +47,17 @@ fn both_token_headers_are_removed() {
         assert_eq!(take_token(&mut headers).as_deref().map(String::as_str), expected, "{second}");
         assert!(headers.is_empty());
     }
+}
+
+#[test]
+fn empty_or_conflicting_tokens_are_invalid_not_absent() {
+    for values in [&[""][..], &["", "a"], &["a", "b"]] {
+        let header = |value: &&'static str| {
+            (HeaderName::from_static("x-vault-token"), HeaderValue::from_static(value))
+        };
+        assert!(take_token(&mut values.iter().map(header).collect()).unwrap().is_empty());
+    }
+    assert!(take_token(&mut HeaderMap::new()).is_none());
 }
 
 #[test]
