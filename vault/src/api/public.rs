@@ -147,6 +147,10 @@ impl PublicServer {
             return self.vault.respond(sender, head, Body::new(body)).await;
         }
         payer.switch_to(address.into()).await;
+        if head.uri.path().starts_with("//v1/") {
+            let text = "the path starts with two slashes: remove the one at the end of VAULT_ADDR";
+            return coffer_vault::error(&Status::invalid_argument(text));
+        }
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
             return refusal(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time");

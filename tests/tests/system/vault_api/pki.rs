@@ -29,6 +29,7 @@ fn issued_certificate_verifies_until_it_is_revoked() {
     let request = json!({"common_name": "x.a.test", "ttl": "2160h0m0s", "format": "pem_bundle"});
     let reply = admin.post("pki/internal/issue/web", &request);
     let issued = reply.data();
+    assert!(reply.json["warnings"][1].as_str().unwrap().contains("--cn first-dns"), "{reply:?}");
     assert!(reply.json["warnings"][0].as_str().unwrap().contains("maxTTL \"1h0m0s\""), "{reply:?}");
     assert_eq!(issued["issuing_ca"], stranger.get("any/ca/pem").text());
     assert_eq!(issued["issuing_ca"], stranger.get("pki/cert/ca").data()["certificate"]);

@@ -159,7 +159,7 @@ fn cap_warning(wanted_secs: u64, session: &v1::BearerSession, elapsed: Duration)
     (session.ttl_secs.saturating_add(elapsed.as_secs()) < wanted_secs).then(|| {
         let [wanted, granted] = [wanted_secs, session.ttl_secs].map(times::duration);
         format!(
-            "TTL of \"{wanted}\" exceeded the effective max_ttl of \"{granted}\"; TTL value is capped accordingly"
+            "TTL of \"{wanted}\" exceeded the effective max_ttl of \"{granted}\"; TTL value is capped accordingly. For a long-lived token, run `coffer access token create`"
         )
     })
 }

@@ -176,11 +176,25 @@ fn parse_change(
     create: bool,
 ) -> Result<v1::ConfigureMountRequest, Failure> {
     let engine: String = if create { body.or_default("type")? } else { "kv-v2".to_owned() };
-    let version: String = body.or_default::<Params>("options")?.or_default("version")?;
-    require_kv_v2(&engine, &version)?;
+    let mut options: Params = body.or_default("options")?;
+    require_kv_v2(&engine, &options.or_default::<String>("version")?)?;
+    // Terraform would report drift forever if a setting were accepted but not stored.
+    if options.warning().is_some() {
+        return Err(Failure::unsupported("mount options other than \"version\"", "remove them"));
+    }
     body.refuse(&["local", "seal_wrap", "external_entropy_access"], "leave it unset")?;
     let description = body.take("description")?;
     let config = if create { &mut body.or_default("config")? } else { body };
+    config.refuse(
+        &[
+            "listing_visibility",
+            "audit_non_hmac_request_keys",
+            "audit_non_hmac_response_keys",
+            "passthrough_request_headers",
+            "allowed_response_headers",
+        ],
+        "leave it unset",
+    )?;
     config.refuse(&["max_lease_ttl"], "secrets have no leases, so leave it unset")?;
     // Go's client sends an empty string for a setting that it does not change.
     let refresh = config.take::<String>("default_lease_ttl")?.filter(|text| !text.is_empty());

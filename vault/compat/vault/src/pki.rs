@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use coffer_os::entropy;
-use coffer_pki::workload::{Csr, KeyType, NewKey};
+use coffer_pki::workload::{Csr, KeyType, NewKey, Summary};
 use coffer_proto::v1;
 use coffer_proto::v1::certs_client::CertsClient;
 use serde::Serialize;
@@ -130,8 +130,13 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key: private_key.as_ref().map(|key| key.as_str()),
         private_key_type: order.key.as_ref().map(|(_, label)| *label),
     };
-    let envelope = Envelope::data(issued).with_warning(order.warning);
-    Ok(envelope.with_warning(ttl_warning(ttl_secs, &cert)).with_warning(body.warning()).ok())
+    let has_no_subject =
+        key.is_some() && Summary::of_pem(&signed.chain).is_some_and(|one| one.subject.is_empty());
+    let no_subject = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
+    let envelope = Envelope::data(issued)
+        .with_warning(order.warning)
+        .with_warning(ttl_warning(ttl_secs, &cert));
+    Ok(envelope.with_warning(no_subject).with_warning(body.warning()).ok())
 }
 
 impl Format {
