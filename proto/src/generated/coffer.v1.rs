@@ -473,6 +473,12 @@ pub mod session_login_request {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnSessionRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeSessionRequest {
+    /// The token to revoke, or absent for the caller's own. Holding a token is enough to revoke it.
+    #[prost(string, optional, tag = "1")]
+    pub token: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateSessionRequest {
     /// Zero means one hour. A lifetime that is too long is shortened.
     #[prost(uint64, tag = "1")]
@@ -2199,10 +2205,10 @@ pub mod sessions_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Sessions", "Renew"));
             self.inner.unary(req, path, codec).await
         }
-        /// Revokes the caller's session or access token, and every session that was created from it.
+        /// Revokes a session or access token, and every session that was created from it.
         pub async fn revoke(
             &mut self,
-            request: impl tonic::IntoRequest<super::OwnSessionRequest>,
+            request: impl tonic::IntoRequest<super::RevokeSessionRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
             self.inner
                 .ready()
@@ -2252,10 +2258,10 @@ pub mod sessions_server {
             &self,
             request: tonic::Request<super::RenewSessionRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::BearerSession>, tonic::Status>> + Send;
-        /// Revokes the caller's session or access token, and every session that was created from it.
+        /// Revokes a session or access token, and every session that was created from it.
         fn revoke(
             &self,
-            request: tonic::Request<super::OwnSessionRequest>,
+            request: tonic::Request<super::RevokeSessionRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>> + Send;
     }
     /// Sessions for clients that authenticate with a bearer token instead of a TLS key. Every call
@@ -2521,7 +2527,7 @@ pub mod sessions_server {
                     struct RevokeSvc<T: Sessions>(pub Arc<T>);
                     impl<
                         T: Sessions,
-                    > tonic::server::UnaryService<super::OwnSessionRequest>
+                    > tonic::server::UnaryService<super::RevokeSessionRequest>
                     for RevokeSvc<T> {
                         type Response = super::AccessChanged;
                         type Future = BoxFuture<
@@ -2530,7 +2536,7 @@ pub mod sessions_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::OwnSessionRequest>,
+                            request: tonic::Request<super::RevokeSessionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {

@@ -100,6 +100,11 @@ fn child_token_restrictions_are_enforced_or_refused() {
     assert!((601..=1_200).contains(&ttl(&capped)));
     let accessor = json!({"accessor": own["accessor"]});
     capped.post("auth/token/revoke-accessor", &accessor).refused(400, "accessors");
+    parent.post("auth/token/revoke", &json!({})).refused(400, "whole token");
+    for _ in 0..2 {
+        assert_eq!(parent.post("auth/token/revoke", &json!({"token": capped.token()})).status, 204);
+    }
+    assert_eq!([&parent, &capped].map(|one| one.get(LOOKUP).status), [200, 403]);
     assert_eq!(parent.get("sys/auth").data()["approle/"]["type"], "approle");
 
     let socket = Client::socket(&node);

@@ -36,19 +36,23 @@ impl CallerToken {
 }
 
 /// Serves a decoded path such as `auth/token/lookup-self` or `sys/auth`.
-pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
+pub(crate) async fn serve(mut request: ApiRequest, path: &str) -> Result<Response, Failure> {
     match *route::without_slash(path).split('/').collect::<Vec<_>>() {
         ["sys", "auth"] => list_methods(request).await,
         ["auth", "token", "lookup-self"] => look_up(request).await,
         ["auth", "token", "renew-self"] => renew(request).await,
-        ["auth", "token", "revoke-self"] => revoke(request).await,
+        ["auth", "token", "revoke-self"] => revoke(request, None).await,
+        ["auth", "token", "revoke"] => {
+            let token = request.body.or_default("token")?;
+            revoke(request, Some(token)).await
+        }
         ["auth", "token", "create"] => create(request).await,
         ["auth", "token", "create" | "create-orphan" | "roles", ..] => {
             Err(Failure::unsupported("orphan tokens or token roles", CREATE_HINT))
         }
         ["auth", "token", ..] => Err(Failure::unsupported(
             "managing other tokens or their accessors",
-            "use lookup-self, renew-self or revoke-self, or `coffer access suspend`",
+            "use lookup-self, renew-self, revoke-self or revoke, or `coffer access suspend`",
         )),
         ["auth", _, .., "login"] => log_in(request).await,
         ["auth", _, .., "login" | "oidc", _] => Err(Failure::unsupported(
@@ -146,9 +150,9 @@ async fn renew(request: ApiRequest) -> Result<Response, Failure> {
     Ok(Envelope::auth(auth).with_warning(warning).with_warning(body.warning()).ok())
 }
 
-async fn revoke(request: ApiRequest) -> Result<Response, Failure> {
+async fn revoke(request: ApiRequest, token: Option<String>) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
-    SessionsClient::new(request.channel).revoke(v1::OwnSessionRequest {}).await?;
+    SessionsClient::new(request.channel).revoke(v1::RevokeSessionRequest { token }).await?;
     Ok(envelope::no_content())
 }
 

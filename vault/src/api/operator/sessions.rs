@@ -1,6 +1,8 @@
 //! The `Sessions` service: logins, child sessions and renewals for clients with bearer tokens.
 
-use coffer_core::access::{JwtRequest, LeaseTerms, Rights, Session, SessionChange, SessionOrigin};
+use coffer_core::access::{
+    JwtRequest, LeaseTerms, Rights, Session, SessionChange, SessionOrigin, bearer_key,
+};
 use coffer_core::id::ObjectId;
 use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
@@ -90,10 +92,18 @@ impl Sessions for Daemon {
 
     async fn revoke(
         &self,
-        request: Request<v1::OwnSessionRequest>,
+        request: Request<v1::RevokeSessionRequest>,
     ) -> Result<Response<v1::AccessChanged>, Status> {
         let context = request_context(&request, &[])?;
-        let (manager, _, rights) = self.view_for(&request).await?;
+        let (manager, view, mut rights) = self.view_for(&request).await?;
+        if let Some(token) = request.into_inner().token.map(Zeroizing::new) {
+            let key = bearer_key(token.trim())
+                .ok_or_else(|| Status::invalid_argument("expected the whole token, not its ID"))?;
+            rights = view.state.policy().rights_of_key(&key, manager.now());
+            if rights.session().is_none_or(|session| session.until <= manager.now()) {
+                return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
+            }
+        }
         let action = Action::Access(own_session(&rights)?.revocation());
         Ok(Response::new(v1::AccessChanged {
             index: manager.act_for(context, action).await?.index,
