@@ -462,11 +462,7 @@ impl Manager {
         let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
-                let turn = self.turns.take(key, cost).await;
-                // Yield so that commands are batched. Raft runs on another thread and would
-                // otherwise write each one as it arrives.
-                tokio::task::yield_now().await;
-                Some(turn)
+                Some(self.turns.take(key, cost).await)
             }
             None => None,
         };

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use coffer_core::access::Caller;
 use openraft::Raft;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use super::machine::Machine;
 use super::types::{Proposal, Types};
@@ -17,6 +20,13 @@ use super::types::{Proposal, Types};
 const QUEUE_MAX: usize = 4_096;
 /// The maximum number of proposals taken from the queue at once.
 const BATCH_MAX: usize = 1_024;
+
+/// How long a batch from non-root callers waits to grow, once this many proposals are in flight.
+///
+/// Their calls run on other threads and arrive one at a time, so yielding collects nothing. Each
+/// proposal would get its own flush and messages, which cost several times as much as applying it.
+const LINGER: Duration = Duration::from_millis(1);
+const BUSY_PROPOSALS: usize = 8;
 
 /// An error indicating that Raft has stopped.
 pub(super) struct RaftStopped;
@@ -28,7 +38,18 @@ struct QueuedProposal {
     responder: ProgressResponder<Types, WriteResult>,
 }
 
+impl QueuedProposal {
+    fn is_from_tenant(&self) -> bool {
+        self.proposal
+            .0
+            .actor
+            .as_ref()
+            .is_some_and(|actor| matches!(actor.caller, Some(Caller::Remote | Caller::Operator)))
+    }
+}
+
 /// A queue that collects proposals into batches.
+#[derive(Clone)]
 pub(super) struct ProposalBatcher {
     queue: mpsc::Sender<QueuedProposal>,
     /// The number of proposals awaiting a response.
@@ -70,9 +91,14 @@ async fn submit_batches(
 ) {
     let mut together = Vec::new();
     while asks.recv_many(&mut together, BATCH_MAX).await > 0 {
-        if open.load(Ordering::Relaxed) > together.len() {
+        let in_flight = open.load(Ordering::Relaxed);
+        if in_flight > together.len() {
             // Let callers that are about to propose join this batch.
-            yield_now().await;
+            if in_flight >= BUSY_PROPOSALS && together.iter().all(QueuedProposal::is_from_tenant) {
+                sleep(LINGER).await;
+            } else {
+                yield_now().await;
+            }
             while let Ok(ask) = asks.try_recv() {
                 together.push(ask);
             }

@@ -181,6 +181,7 @@ impl Consensus {
         let stamps = Arc::new(Stamps::default());
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
+            batcher: batcher.clone(),
             own,
             snapshots,
             keys,

@@ -32,6 +32,7 @@ use super::envelope::Envelope;
 use super::last_event::LastEventTime;
 use super::late::LateResponses;
 use super::wire;
+use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::types::{Proposal, Types, log_id};
@@ -43,6 +44,7 @@ const APPENDS_WAITING: usize = 16;
 #[derive(Clone)]
 pub struct RpcHandler {
     pub(crate) raft: Raft<Types, Machine>,
+    pub(crate) batcher: ProposalBatcher,
     pub(crate) own: Envelope,
     /// The directory that incoming snapshots are written to.
     pub(crate) snapshots: Arc<dyn Folder>,
@@ -310,7 +312,8 @@ impl RaftCalls for RpcHandler {
             // comes from that manager and cannot be verified here.
             actor.node = from;
         }
-        match self.raft.client_write(Proposal(Arc::new(command))).await {
+        let written = self.batcher.write(Proposal(Arc::new(command))).await;
+        match written.map_err(|RaftStopped| raft_stopped("this manager is stopping"))? {
             Ok(written) => {
                 let outcome = written.data.0.expect("a command has an outcome");
                 let outcome = Some(codec::outcome_to(&outcome));
@@ -318,11 +321,10 @@ impl RaftCalls for RpcHandler {
             }
             // Leadership may have been lost after the command was appended, so the outcome is
             // unknown.
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+            Err(ClientWriteError::ForwardToLeader(_)) => {
                 Err(Status::aborted("this manager is not the leader"))
             }
-            Err(RaftError::APIError(other)) => Err(Status::internal(other.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(raft_stopped(fatal)),
+            Err(other) => Err(Status::internal(other.to_string())),
         }
     }
 }
