@@ -28,6 +28,11 @@ const BURST: Duration = Duration::from_millis(2);
 const LONG_STEP: Duration = Duration::from_millis(5);
 const SLOW_FOR: Duration = Duration::from_secs(5);
 
+/// A caller with at most this many calls, streams and connections, whose steps each use less CPU
+/// time than this, cannot keep others waiting for long.
+const FEW_HANDLES: usize = 256;
+const SHORT_STEP: Duration = Duration::from_micros(500);
+
 /// The CPU accounts of callers that have calls in progress or are marked as slow.
 pub struct Paces {
     by_caller: PerKey<LimitKey, Mutex<Account>>,
@@ -94,6 +99,17 @@ fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
+/// Returns what a step is charged. A caller may use three quarters of the threads' total time, or one
+/// third if its steps are long. A light caller does not pay for brief preemptions, since these are
+/// mostly Raft's threads and pausing it would leave the CPU idle.
+fn price(elapsed: Duration, cpu: Duration, handles: usize) -> Duration {
+    if cpu >= LONG_STEP {
+        return elapsed * 3;
+    }
+    let is_light = handles <= FEW_HANDLES && cpu < SHORT_STEP && elapsed < LONG_STEP;
+    (if is_light { cpu } else { elapsed }) * 4 / 3
+}
+
 impl Pace {
     /// Runs a future, charging each poll to the caller's CPU share.
     pub async fn run<T>(mut self, work: impl Future<Output = T>) -> T {
@@ -144,15 +160,16 @@ impl Pace {
         }
     }
 
-    /// Charges the caller for a step. A caller may use three quarters of the threads' total time,
-    /// or one third if its steps are long.
+    /// Charges the caller for a step.
     fn pay(&self, start: Instant, cpu_before: Duration) {
         let took = start.elapsed();
-        let is_long =
-            took >= LONG_STEP && thread_cpu_time().saturating_sub(cpu_before) >= LONG_STEP;
+        // Reading the CPU time is a system call, so skip it where it can make little difference.
+        let cpu =
+            if took < SHORT_STEP / 2 { took } else { thread_cpu_time().saturating_sub(cpu_before) };
+        let is_long = cpu >= LONG_STEP;
         let mut account = self.account.lock();
         account.running -= 1;
-        account.paid_at += if is_long { took * 3 } else { took * 4 / 3 } / self.threads;
+        account.paid_at += price(took, cpu, Arc::strong_count(&self.account)) / self.threads;
         // A single-threaded runtime cannot move its work to another thread.
         if is_long
             && !account.is_slow
@@ -194,6 +211,14 @@ mod tests {
             finished.recv_timeout(Duration::from_mins(1))
         };
         assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn only_light_callers_do_not_pay_for_preemption() {
+        let us = Duration::from_micros;
+        assert_eq!(price(us(3_000), us(300), FEW_HANDLES), us(400));
+        assert_eq!(price(us(3_000), us(300), FEW_HANDLES + 1), us(4_000));
+        assert_eq!(price(us(3_000), SHORT_STEP, 1), us(4_000));
     }
 
     #[tokio::test]
