@@ -250,15 +250,14 @@ mod tests {
     #[test]
     fn polling_thousands_of_secrets_stays_within_the_read_limit() {
         let (mut repeats, mut bucket) = (Repeats::default(), TokenBucket::new(READS, 0));
-        for secs in (0..4 * LONG_WINDOW_SECS).step_by(300) {
-            for number in 0..3_000 {
-                let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, number)]);
-                if !count(&mut repeats, &key, secs) {
-                    assert!(bucket.has_tokens(secs), "at {secs}");
-                    bucket.take(1);
-                    let (caller, left) = (LimitKey::User(1), bucket.left(secs));
-                    repeats.open(key, Some(ReadAllowance { caller, left }), secs);
-                }
+        let rounds = (0..4 * LONG_WINDOW_SECS).step_by(300);
+        for (secs, number) in rounds.flat_map(|secs| (0..3_000).map(move |number| (secs, number))) {
+            let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, number)]);
+            if !count(&mut repeats, &key, secs) {
+                assert!(bucket.has_tokens(secs), "at {secs}");
+                bucket.take(1);
+                let (caller, left) = (LimitKey::User(1), bucket.left(secs));
+                repeats.open(key, Some(ReadAllowance { caller, left }), secs);
             }
         }
     }

@@ -177,8 +177,7 @@ impl Consensus {
         };
         tokio::spawn(run_housekeeping(job));
         coffer_memory::sys::release_free_memory();
-        let batcher = ProposalBatcher::start(raft.clone());
-        let stamps = Arc::new(Stamps::default());
+        let (batcher, stamps) = (ProposalBatcher::start(raft.clone()), Arc::new(Stamps::default()));
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),

@@ -195,3 +195,12 @@ fn unread_responses_count_against_their_identity() {
     drop(unread);
     wait_until("the quota is released", || request(&slow).1 == "200");
 }
+
+#[test]
+fn address_with_a_trailing_slash_gets_a_hint() {
+    let Some([node]) = nodes() else { return };
+    let _daemon = node.start_cluster();
+    let mut stream = TcpStream::connect(api_addr(&node)).unwrap();
+    stream.write_all(b"GET //v1/sys/health HTTP/1.0\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(stream).unwrap().contains("VAULT_ADDR"));
+}
