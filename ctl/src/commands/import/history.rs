@@ -3,6 +3,8 @@
 //! Versions keep their numbers and creation times. A later run uses these to recognize what has
 //! been copied, and continues from there.
 
+use std::num::NonZeroU64;
+
 use coffer_core::limits::VERSIONS_KEPT_MAX;
 use coffer_core::secret::Class;
 use coffer_proto::v1::{KvMetadata, KvVersion};
@@ -59,7 +61,10 @@ impl History<'_> {
         if !has_metadata {
             client.import_metadata(self.name, &self.metadata).await?;
         }
-        self.append(client, known.current).await?;
+        // Each version is current for a moment, so programs would receive outdated values.
+        let is_held =
+            exists && !client.inspect_secret(Class::Secret, self.name).await?.holders.is_empty();
+        self.append(client, known.current, is_held).await?;
         for version in deletions {
             client.import_deletion(self.name, version).await?;
         }
@@ -71,7 +76,7 @@ impl History<'_> {
         let Some(newest) = known.versions.last() else { return true };
         let is_behind = newest.number < self.metadata.current;
         newest.number == known.current
-            && self.version(newest.number).map_or(is_behind, |original| {
+            && self.version(newest.number).is_some_and(|original| {
                 original.created_at == newest.created_at
                     && (is_behind || newest.is_readable || !original.is_readable)
             })
@@ -98,9 +103,15 @@ impl History<'_> {
         self.metadata.versions.iter().filter(move |one| one.number > after)
     }
 
-    async fn append(&self, client: &Client, mut current: u32) -> Result<(), PathError> {
+    async fn append(
+        &self,
+        client: &Client,
+        mut current: u32,
+        only_newest: bool,
+    ) -> Result<(), PathError> {
         let is_update = current > 0;
-        for version in self.missing(current) {
+        let is_wanted = |one: &&KvVersion| !only_newest || one.number == self.metadata.current;
+        for version in self.missing(current).filter(is_wanted) {
             let value = self.source.read_version(self.path, version.number).await?;
             let is_gap = value.is_none() && version.number < self.metadata.current;
             match client.import_version(self.name, current, *version, value).await {
@@ -119,7 +130,9 @@ impl History<'_> {
             return Ok((Outcome::Skipped, "it has no current value at the source".to_owned()));
         };
         let note = "it has its own history here, so only the current value was imported";
-        Ok(match target.rotate(Class::Secret, self.name, value).await {
+        // The secret may require check-and-set.
+        let seen = target.client.inspect_secret(Class::Secret, self.name).await?.version_index;
+        Ok(match target.rotate(Class::Secret, self.name, value, NonZeroU64::new(seen)).await {
             (Outcome::Rotated, version) => (Outcome::Rotated, format!("{version}; {note}")),
             other => other,
         })

@@ -1,6 +1,7 @@
 //! Imports values one at a time, so that one failure does not stop the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::Class;
@@ -135,7 +136,7 @@ impl Target {
         match step(exists, self.is_dry_run, self.rotates) {
             ImportAction::ReportOnly(outcome, detail) => (outcome, detail.to_owned()),
             ImportAction::Create => self.create(class, name, value, labels).await,
-            ImportAction::Rotate => self.rotate(class, name, value).await,
+            ImportAction::Rotate => self.rotate(class, name, value, None).await,
         }
     }
 
@@ -173,10 +174,16 @@ impl Target {
         class: Class,
         name: &str,
         value: Plaintext,
+        expected: Option<NonZeroU64>,
     ) -> (Outcome, String) {
         let content = if self.has_objects { Content::Object } else { Content::Raw };
-        let rotation =
-            Rotation { is_active: true, content, only_changed: true, ..Rotation::default() };
+        let rotation = Rotation {
+            is_active: true,
+            content,
+            only_changed: true,
+            expected,
+            ..Rotation::default()
+        };
         let values = vec![(name.to_owned(), value)];
         match self.client.rotate_secrets(class, values, rotation).await {
             Ok(numbers) => match numbers.first() {

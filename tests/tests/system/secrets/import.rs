@@ -80,3 +80,24 @@ fn repeated_import_follows_the_source_only_with_rotate() {
     assert_eq!(import(&node, source, &["--rotate"]), "same");
     daemon.stop();
 }
+
+#[test]
+fn import_spares_running_programs_and_unrelated_history() {
+    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let _daemon = node.start_cluster();
+    let (source, copy) = (&bao.client, &Client::socket(&node));
+    source.post("secret/config", &json!({"cas_required": true})).expect(204);
+    write(source, 1);
+    assert_eq!(import(&node, source, &[]), "created");
+    node.service("web", &["secret/App/a b"], "echo started; sleep 1000");
+    node.logs_with("web", "started");
+    (2..=3).for_each(|number| write(source, number));
+    assert_eq!(import(&node, source, &["--rotate"]), "rotated");
+    copy.get(&format!("{DATA}?version=2")).expect(404);
+    // The source prunes version 4, so nothing shows that the two histories are the same.
+    write(copy, 4);
+    (4..=20).for_each(|number| write(source, number));
+    assert_eq!(import(&node, source, &["--rotate"]), "rotated");
+    let read = copy.get(DATA).data();
+    assert_eq!([&read["data"]["n"], &read["metadata"]["version"]], [20, 5]);
+}
