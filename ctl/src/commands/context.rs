@@ -82,11 +82,13 @@ fn remove(names: &[String]) -> Result<(), Failure> {
 }
 
 async fn env(choice: &HostSelection) -> Result<(), Failure> {
+    // These take precedence in `bao`, which could then send the token to another server.
+    const UNSET_BAO: &str = "unset BAO_ADDR BAO_CACERT BAO_TOKEN";
     let host = choice.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
         return Ok(out::line(format_args!(
-            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\nexport VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
+            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\n{UNSET_BAO}\nexport VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
         ))?);
     };
     let addr = context.addrs.first().map_or("", String::as_str);
@@ -95,7 +97,7 @@ async fn env(choice: &HostSelection) -> Result<(), Failure> {
     let [ca, folder] =
         [folder.join(session::CA), folder].map(|path| quoted(&path.to_string_lossy()));
     out::line(format_args!(
-        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}"
+        "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}\n{UNSET_BAO}"
     ))?;
     let token = async { Client::connect(&host).await?.create_session_token().await };
     match token.await {

@@ -64,6 +64,7 @@ fn contexts_can_be_listed_selected_and_removed() {
     assert_eq!(user.run_line("context ls"), printed(table));
     let env = user.run_line_with(&[("XDG_RUNTIME_DIR", "/run/it's")], "context env").stdout;
     assert!(env.contains("=1\nexport DOCKER_CERT_PATH='/run/it'\\''s/coffer/test'\n"), "{env}");
+    assert!(env.contains("\nunset BAO_ADDR "), "{env}");
     assert!(env.ends_with("\nunset VAULT_ADDR VAULT_CACERT VAULT_TOKEN\n"), "{env}");
     assert_eq!(user.run_line("context rm test"), printed("test\n"));
     let left = user.run_line("context ls --format {{.Name}}:{{.Current}}");
