@@ -144,11 +144,9 @@ impl Record {
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
                 || call.map(Call::who) == Some(CallRule::Login)
-                || matches!(
-                    call,
-                    Some(Call::SessionsCreate | Call::SessionsRenew))
-// Revoking an access token is a change, unlike revoking a session.
-|| call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
+                || matches!(call, Some(Call::SessionsCreate | Call::SessionsRenew))
+                // Revoking an access token is a change, unlike revoking a session.
+                || call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,

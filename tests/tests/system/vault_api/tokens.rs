@@ -105,6 +105,11 @@ fn child_token_restrictions_are_enforced_or_refused() {
         assert_eq!(parent.post("auth/token/revoke", &json!({"token": capped.token()})).status, 204);
     }
     assert_eq!([&parent, &capped].map(|one| one.get(LOOKUP).status), [200, 403]);
+    let leaked = vault_api::token(&node, "other", "reader", "*");
+    as_root(&node, "access suspend other");
+    assert_eq!(parent.post("auth/token/revoke", &json!({"token": leaked})).status, 204);
+    as_root(&node, "access resume other");
+    assert_eq!(parent.with_token(&leaked).get(LOOKUP).status, 403);
     assert_eq!(parent.get("sys/auth").data()["approle/"]["type"], "approle");
 
     let socket = Client::socket(&node);

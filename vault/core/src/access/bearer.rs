@@ -179,7 +179,9 @@ impl Policy {
     }
 
     fn remove_token(&mut self, digest: TokenDigest, now: Timestamp) -> Result<(), AccessRefusal> {
-        let (identity, _) = self.valid_session(&KeyDigest::from_bytes(digest.0), now)?;
+        // This also works while the identity is suspended, since resuming it would revive the token.
+        let gone = || RefusalKind::Unauthenticated.because("this token was already revoked");
+        let identity = self.owner(&Credential::Token(digest)).ok_or_else(gone)?;
         let unchanged = IdentityChange::of(identity.name.clone(), identity.id);
         self.change_identity(&IdentityChange { remove_token: Some(digest), ..unchanged }, now)
     }

@@ -96,15 +96,18 @@ impl Sessions for Daemon {
     ) -> Result<Response<v1::AccessChanged>, Status> {
         let context = request_context(&request, &[])?;
         let (manager, view, mut rights) = self.view_for(&request).await?;
-        if let Some(token) = request.into_inner().token.map(Zeroizing::new) {
+        let session = if let Some(token) = request.into_inner().token.map(Zeroizing::new) {
             let key = bearer_key(token.trim())
                 .ok_or_else(|| Status::invalid_argument("expected the whole token, not its ID"))?;
             rights = view.state.policy().rights_of_key(&key, manager.now());
-            if rights.session().is_none_or(|session| session.until <= manager.now()) {
-                return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
-            }
-        }
-        let action = Action::Access(own_session(&rights)?.revocation());
+            rights.session().filter(|session| manager.now() < session.until)
+        } else {
+            Some(own_session(&rights)?)
+        };
+        let Some(session) = session else {
+            return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
+        };
+        let action = Action::Access(session.revocation());
         Ok(Response::new(v1::AccessChanged {
             index: manager.act_for(context, action).await?.index,
         }))
