@@ -114,7 +114,7 @@ pub(crate) struct SwarmSettingsArgs {
     /// (initially 7d). Also applies to secrets that are already deleted
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) keep_deleted: Option<u64>,
-    /// Address on which every manager serves logins, Docker's API and ACME: IP:PORT (typically
+    /// Address on which every manager serves logins and all the HTTP APIs: IP:PORT (typically
     /// 0.0.0.0:2376), a PORT on its advertised address, or 'none' (initially none). Requires root
     #[arg(long, value_name = "ADDR")]
     pub(crate) api_addr: Option<String>,

@@ -153,6 +153,7 @@ fn missing_vault_features_are_refused_by_name() {
         ("sys/mounts/a", r#"{"type":"kv-v2","seal_wrap":true}"#, "seal_wrap"),
         ("sys/mounts/a", r#"{"type":"kv-v2","options":{"type":"kv-v2"}}"#, "mount options"),
         ("sys/mounts/secret/tune", r#"{"listing_visibility":"hidden"}"#, "listing_visibility"),
+        ("auth/cert/login", "{}", "logins other than"),
         ("sys/mounts/a/b", r#"{"type":"kv-v2"}"#, "slash"),
         ("ldap/config", r#"{"url":"a"}"#, "these settings"),
         ("secret/metadata/a", r#"{"metadata_cas":0}"#, "metadata_cas"),
