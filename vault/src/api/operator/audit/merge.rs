@@ -2,7 +2,7 @@
 //! identical copies of a record are emitted only once. If the copies differ, each variant is
 //! emitted.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
@@ -162,6 +162,14 @@ impl Source {
     }
 }
 
+/// Returns whether a record counts repeated reads. Such a record is written late, so it can follow
+/// newer records in its log.
+pub(super) fn is_repeat_count(log: &str, record: &v1::AuditRecord) -> bool {
+    log == Log::Reads.name()
+        && record.index == 0
+        && record.objects.iter().any(|one| one.version > 0)
+}
+
 /// All the sources of one query.
 #[derive(Default)]
 pub(super) struct Merge {
@@ -169,6 +177,8 @@ pub(super) struct Merge {
     pub is_backwards: bool,
     /// Notices that have not yet been sent to the reader.
     pub notices: Vec<Answer>,
+    /// The times of the repeat counts that `step_back` has read but not yet returned.
+    passed_counts: BinaryHeap<i64>,
     hasher: RandomState,
     seen: BTreeSet<u64>,
     seen_in_order: VecDeque<u64>,
@@ -194,6 +204,25 @@ impl Merge {
             self.seen_in_order.drain(..surplus).for_each(|old| _ = self.seen.remove(&old));
         }
         Some(v1::AuditRecord { source, log, ..record })
+    }
+
+    /// Moves back past the next record in order of time, and returns its time.
+    pub(super) async fn step_back(&mut self, nodes: &Nodes) -> Option<i64> {
+        loop {
+            let place = self.peek(nodes).await;
+            let count = self.sources.iter_mut().find_map(|source| {
+                source.buffer.pop_front_if(|record| is_repeat_count(source.log, record))
+            });
+            if let Some(count) = count {
+                self.passed_counts.push(count.at);
+                continue;
+            }
+            let next_at = place.and_then(|place| Some(self.sources.get(place)?.buffer.front()?.at));
+            if self.passed_counts.peek().copied() > next_at {
+                return self.passed_counts.pop();
+            }
+            return Some(self.next(nodes).await?.at);
+        }
     }
 
     /// Skips duplicates, and returns the index of the source with the next record.

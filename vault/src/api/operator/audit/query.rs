@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::merge::{Merge, Source};
+use super::merge::{Merge, Source, is_repeat_count};
 use super::names::{Names, rights};
 use super::nodes::{AuditNode, Nodes, SELF};
 
@@ -144,12 +144,13 @@ impl Query {
     }
 
     async fn send_all(&mut self, reader: &Sender) -> Option<()> {
-        if self.merge.is_backwards {
-            self.seek_to_tail().await;
-        }
+        let mut tail_at = if self.merge.is_backwards { self.seek_to_tail().await } else { 0 };
         let (mut sent, mut cursor) = (0, None);
         loop {
             let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
+            if next.as_ref().is_some_and(|one| one.at < tail_at && is_repeat_count(&one.log, one)) {
+                continue;
+            }
             let is_round_over = next.is_none();
             if let Some(mut record) = next {
                 self.names.fill(&self.nodes, &mut record).await;
@@ -168,19 +169,22 @@ impl Query {
             sleep(FOLLOW_EVERY).await;
             self.find_sources(&BTreeMap::new());
             self.merge.begin_round();
+            tail_at = 0;
         }
     }
 
     /// Reads backward to the start of the last `limit` records. The records are then read again
-    /// going forward, so none of them have to be buffered.
-    async fn seek_to_tail(&mut self) {
+    /// going forward, so none of them have to be buffered. Returns the time of the oldest.
+    async fn seek_to_tail(&mut self) -> i64 {
+        let mut oldest = i64::MAX;
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
-            let Some(record) = self.merge.next(&self.nodes).await else { break };
-            since = record.at.try_into().unwrap_or(0);
+            let Some(at) = self.merge.step_back(&self.nodes).await else { break };
+            (since, oldest) = (at.try_into().unwrap_or(0), oldest.min(at));
         }
         self.merge.peek(&self.nodes).await;
         self.merge.switch_to_forward(since);
+        oldest
     }
 
     async fn send_cursor(
