@@ -76,7 +76,7 @@ fn api_calls_leave_no_value_in_memory() {
             .assert_ok();
         left("after rotating");
         refused(reading(&["secret", "create", "db", "-"]), "already exists");
-        refused(reading(&["secret", "create", "not/a/name", "-"]), "invalid name");
+        refused(reading(&["secret", "create", "not*a*name", "-"]), "invalid name");
         refused(reading(&["secret", "rotate", "missing", "-"]), "not found");
         left("after rejected requests");
         assert_eq!(

@@ -39,7 +39,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     assert_eq!(run(&["secret", "rotate", "--activate=false", "db", "-"], 2), Some(0));
     for refused in [
         &["secret", "create", "DB", "-"][..],
-        &["secret", "create", "no/name", "-"],
+        &["secret", "create", "no//name", "-"],
         &["secret", "rotate", "missing", "-"],
         &["secret", "rotate", "--label", "current", "db", "-"],
     ] {

@@ -82,6 +82,8 @@ fn deletion_and_settings_apply_to_both_apis() {
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
+    read().refused_by_daemon(&deleted);
+    node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
     let required = format!(
         "secret '{name}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'"
     );
@@ -90,7 +92,6 @@ fn deletion_and_settings_apply_to_both_apis() {
     node.coffer(&["secret", "undelete", "--version", "9", name]).refused(&format!(
         "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
     ));
-    node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
     for path in ["secret/metadata/shop/db", "sys/mounts/secret"] {
         vault.delete(path).expect(204);
         read().refused_by_daemon("secret secret/shop/db not found");
