@@ -198,6 +198,7 @@ fn worker_receives_a_task_with_many_long_paths() {
     cluster::add_worker(&worker, &manager);
     let (long, file) = (vec!["a".repeat(255); 4].join("/"), manager.scratch().path("env"));
     manager.secret(&long, b"x");
+    manager.coffer(&["audit", "--object", &long, "--log", "changes"]).succeeded();
     let variables = (0..20).map(|at| format!("V{at}={}", "v".repeat(50_000)));
     std::fs::write(&file, Vec::from_iter(variables).join("\n")).unwrap();
     let large = ["b", "c", "d", "e"].map(|name| {

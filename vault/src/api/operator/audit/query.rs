@@ -8,6 +8,7 @@ use coffer_core::access::{CALLS, Call, Kind, Verb};
 use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
+use coffer_core::name::PATH_BYTES_MAX;
 use coffer_core::service::Service;
 use coffer_manager::client::audit::OPENS;
 use coffer_manager::client::peers::line;
@@ -26,7 +27,7 @@ use super::nodes::{AuditNode, Nodes, SELF};
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
 /// The maximum number of values for each of `--who`, `--object` and `--call`.
 const VALUES_MAX: usize = 16;
-const VALUE_BYTES_MAX: usize = 255;
+const VALUE_BYTES_MAX: usize = PATH_BYTES_MAX;
 /// The number of records between cursors in a long response.
 const CURSOR_EVERY: usize = 1_000;
 
