@@ -153,7 +153,6 @@ fn missing_vault_features_are_refused_by_name() {
         ("sys/mounts/a", r#"{"type":"kv-v2","seal_wrap":true}"#, "seal_wrap"),
         ("sys/mounts/a", r#"{"type":"kv-v2","options":{"type":"kv-v2"}}"#, "mount options"),
         ("sys/mounts/secret/tune", r#"{"listing_visibility":"hidden"}"#, "listing_visibility"),
-        ("auth/cert/login", "{}", "logins other than"),
         ("sys/mounts/a/b", r#"{"type":"kv-v2"}"#, "slash"),
         ("ldap/config", r#"{"url":"a"}"#, "these settings"),
         ("secret/metadata/a", r#"{"metadata_cas":0}"#, "metadata_cas"),
@@ -161,6 +160,8 @@ fn missing_vault_features_are_refused_by_name() {
         root.send("POST", path, body.as_bytes()).refused(400, name);
         stranger.send("POST", path, body.as_bytes()).expect(403);
     }
+    // These two paths need no token.
+    stranger.post("auth/cert/login", &json!({})).refused(400, "logins other than");
     stranger.post("sys/init", &value).refused(400, "coffer swarm init");
     root.get("nope/a").refused(404, "no handler for route");
     assert!(root.get("secret/a").expect(404)["warnings"].to_string().contains("kv get"));
