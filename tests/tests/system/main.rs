@@ -24,6 +24,7 @@ mod planted;
 mod secrets;
 mod soak;
 mod store;
+mod unattended;
 mod vault_api;
 
 /// Returns whether daemons started by this user deliver secrets through FUSE rather than as files

@@ -7,6 +7,7 @@ pub mod driver;
 pub mod fields;
 pub mod lifecycle;
 pub mod rollout;
+pub mod rotation;
 pub mod trash;
 
 use std::fmt;
@@ -211,6 +212,11 @@ impl Versioned {
         if self.tags.get(&VersionLabel::pending()) == Some(number) {
             self.tags.remove(&VersionLabel::pending());
         }
+    }
+
+    /// Lets `tasks` tasks of each service try the pending version.
+    pub(crate) fn start_canary(&mut self, tasks: u8, _now: Timestamp) {
+        self.canary = tasks;
     }
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.

@@ -71,6 +71,7 @@ mod roots;
 mod seats;
 mod secrets;
 mod services;
+mod standby;
 mod stopping;
 mod tasks;
 mod tokens;

@@ -1,7 +1,9 @@
 //! The deleted and destroyed versions of an object, and the rules for writing new ones.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::rotation::Rotation;
 use super::{VersionLimit, Versioned};
 use crate::time::Timestamp;
 
@@ -25,9 +27,10 @@ impl WriteRules {
     }
 }
 
-/// An object's write rules and its deleted and destroyed versions. Most objects have none.
+/// An object's schedule, write rules, and deleted and destroyed versions. Most objects have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lifecycle {
+    pub rotation: Option<Arc<Rotation>>,
     pub rules: WriteRules,
     /// When each version was or will be deleted. A deleted version keeps its value.
     pub deleted: BTreeMap<u32, Timestamp>,
@@ -36,6 +39,7 @@ pub struct Lifecycle {
 }
 
 static EMPTY: Lifecycle = Lifecycle {
+    rotation: None,
     rules: WriteRules { cas_required: false, delete_after_secs: 0 },
     deleted: BTreeMap::new(),
     destroyed: BTreeMap::new(),
@@ -44,7 +48,8 @@ static EMPTY: Lifecycle = Lifecycle {
 impl Lifecycle {
     pub(super) fn memory_bytes(&self) -> u64 {
         let entries = self.deleted.len().saturating_add(self.destroyed.len());
-        u64::try_from(entries).unwrap_or(u64::MAX).saturating_mul(24).saturating_add(200)
+        let fixed = if self.rotation.is_some() { Rotation::MEMORY_BYTES } else { 200 };
+        u64::try_from(entries).unwrap_or(u64::MAX).saturating_mul(24).saturating_add(fixed)
     }
 }
 

@@ -26,6 +26,8 @@ use crate::state::table::Table;
 pub struct Values {
     class: Class,
     table: Table<Versioned>,
+    /// The secrets that have a rotation schedule.
+    scheduled: imbl::OrdSet<ObjectId>,
     memory_bytes: u64,
     /// The number of values sealed under each epoch.
     by_epoch: imbl::OrdMap<u32, u64>,
@@ -36,7 +38,14 @@ pub struct Values {
 impl Values {
     pub(super) fn of(class: Class) -> Self {
         let (by_epoch, canaries) = (imbl::OrdMap::new(), imbl::OrdSet::new());
-        Self { class, table: Table::default(), memory_bytes: 0, by_epoch, canaries }
+        Self {
+            class,
+            table: Table::default(),
+            scheduled: imbl::OrdSet::new(),
+            memory_bytes: 0,
+            by_epoch,
+            canaries,
+        }
     }
 
     pub(super) fn table(&self) -> &Table<Versioned> {
@@ -61,6 +70,11 @@ impl Values {
             let count = self.by_epoch.entry(version.sealed.epoch.0).or_default();
             *count = count.saturating_add(1);
         }
+        if object.rotation().is_some() {
+            self.scheduled.insert(object.id);
+        } else {
+            self.scheduled.remove(&object.id);
+        }
         if object.canary > 0 {
             self.canaries.insert(object.id);
         } else {
@@ -72,6 +86,7 @@ impl Values {
     }
 
     fn remove(&mut self, id: ObjectId) {
+        self.scheduled.remove(&id);
         self.canaries.remove(&id);
         if let Some(before) = self.table.remove(id) {
             self.forget(&before);
@@ -114,6 +129,11 @@ fn named_once(values: &Values, ids: impl Iterator<Item = ObjectId>) -> Result<()
 }
 
 impl State {
+    /// Returns the secrets that have a rotation schedule.
+    pub fn scheduled(&self) -> impl Iterator<Item = &Arc<Versioned>> {
+        self.secrets.scheduled.iter().filter_map(|id| self.secrets.table.get(*id))
+    }
+
     pub(super) fn values_mut(&mut self, class: Class) -> &mut Values {
         match class {
             Class::Secret => &mut self.secrets,

@@ -183,5 +183,5 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Lifecycle {
         all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
     };
     let rules = WriteRules { cas_required, delete_after_secs };
-    Lifecycle { rules, deleted: times(deleted), destroyed: times(destroyed) }
+    Lifecycle { rotation: None, rules, deleted: times(deleted), destroyed: times(destroyed) }
 }

@@ -72,6 +72,7 @@ fn mounts_and_deleted_versions_are_restored() {
     let mut secret = Versioned::first(key().id, meta, key().name, sealed(1), Form::default());
     secret.versions.retain(|_| false);
     secret.versions.set_lifecycle(Lifecycle {
+        rotation: None,
         rules,
         deleted: [(1, at.plus(1))].into(),
         destroyed: [(1, at)].into(),

@@ -1,0 +1,9 @@
+//! Tests of what runs without an operator: rotation, expiry, notifications and unlocking.
+
+mod databases;
+mod expiry;
+mod schedule;
+mod standby;
+mod tpm;
+mod unlock;
+mod webhook;

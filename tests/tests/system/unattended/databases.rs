@@ -1,0 +1,1 @@
+//! Scheduled rotation of real database servers.

@@ -1,0 +1,1 @@
+//! Rotation schedules and their jobs.

@@ -1,0 +1,1 @@
+//! The `standby` label, and rounds that wait for holders.

@@ -1,0 +1,1 @@
+//! Unlocking with a TPM and with Tang.
