@@ -1,5 +1,5 @@
 # make                  builds both programs; this takes several minutes
-# sudo make install     copies them to /usr/local, with man pages, completions and a systemd unit
+# sudo make install     copies them to /usr/local, with man pages, completions, recipes and a unit
 # sudo make uninstall   removes these files, and lists what remains
 # make deb              builds a package for Debian and Ubuntu
 #
@@ -35,6 +35,7 @@ fish = $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/coffer.fish
 systemd = $(DESTDIR)$(if $(filter /usr /usr/local,$(PREFIX)),$(PREFIX)/lib,/etc)
 unit = $(systemd)/systemd/system/coffer.service
 group = $(systemd)/sysusers.d/coffer.conf
+recipes = $(DESTDIR)$(PREFIX)/share/coffer/recipes
 settings = $(DESTDIR)/etc/default/coffer
 
 .PHONY: build install uninstall deb
@@ -60,6 +61,8 @@ install:
 	install -D -m 644 "$$made/fish" "$(fish)"
 	install -D -m 644 "$$made/unit" "$(unit)"
 	install -D -m 644 packaging/coffer.sysusers "$(group)"
+	install -D -m 755 -t "$(recipes)" $(filter-out %.sh,$(wildcard packaging/recipes/*))
+	install -m 644 -t "$(recipes)" packaging/recipes/*.sh
 	[ -e "$(settings)" ] || install -D -m 644 packaging/coffer.default "$(settings)"
 
 uninstall:
@@ -68,6 +71,8 @@ uninstall:
 		exit 1
 	fi
 	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(unit)" "$(group)"
+	for recipe in packaging/recipes/*; do rm -f "$(recipes)/$${recipe##*/}"; done
+	rmdir "$(recipes)" "$(DESTDIR)$(PREFIX)/share/coffer" 2>/dev/null || true
 	# Remove only the pages that some version of Coffer generated.
 	grep -lsZ '^.." Written by coffer man' "$(man)"/man1/coffer*.1 | xargs -0r rm -f
 	! cmp -s packaging/coffer.default "$(settings)" || rm "$(settings)"

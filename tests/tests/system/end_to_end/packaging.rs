@@ -47,6 +47,8 @@ fn uninstall_removes_exactly_what_was_installed() {
         "usr/local/lib/systemd/system/coffer.service",
         "usr/local/lib/sysusers.d/coffer.conf",
         "usr/local/share/bash-completion/completions/coffer",
+        "usr/local/share/coffer/recipes/rotate-common.sh",
+        "usr/local/share/coffer/recipes/rotate-postgres",
         "usr/local/share/fish/vendor_completions.d/coffer.fish",
         "usr/local/share/man/man1/coffer.1",
         "usr/local/share/man/man1/coffer-secret-create.1",
