@@ -38,10 +38,10 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use self::external::parse_external;
 use crate::host::{self, FlagValue, HostSelection, ReadConsistency};
-use crate::limits::PASSWORD_CHARACTERS;
 pub(crate) use access::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, RightArgs, UpdateIdentityArgs, trust,
 };

@@ -1,6 +1,5 @@
 //! The CLI's limits and timeouts, with the reason for each.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use coffer_core::secret::Class;
@@ -27,10 +26,6 @@ pub(crate) const PROMPT_BYTES_MAX: usize = 64 * 1024;
 /// The longest line that is assumed to be a password or token piped from `echo`. Longer input is
 /// probably a document, in which a trailing newline is normal.
 pub(crate) const ECHOED_BYTES_MAX: usize = 256;
-
-/// The allowed lengths of a generated password. Shorter passwords could be guessed, and programs
-/// are unlikely to accept longer ones.
-pub(crate) const PASSWORD_CHARACTERS: RangeInclusive<usize> = 8..=1_024;
 
 /// The maximum number of pages fetched for one list. This is enough for more objects than a cluster
 /// can hold.

@@ -23,7 +23,6 @@ mod listing;
 mod natural;
 mod out;
 mod page;
-mod password;
 mod plaintext;
 mod private_file;
 mod progress;

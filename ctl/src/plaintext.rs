@@ -11,12 +11,13 @@ use std::path::Path;
 
 use coffer_core::keys::seal;
 use coffer_core::secret::Class;
+use coffer_core::secret::password;
 use zeroize::Zeroizing;
 
 use crate::human::os_error;
 use crate::limits::{ECHOED_BYTES_MAX, READ_LIMITS, value_bytes_max};
-use crate::password;
 use crate::prompt::{self, PromptError};
+use crate::random;
 
 /// The bytes of a value. Deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub(crate) struct Plaintext(Zeroizing<Vec<u8>>);
@@ -143,7 +144,7 @@ impl Plaintext {
 
     /// Generates a random password of `length` characters.
     pub(crate) fn generated(length: usize) -> Self {
-        Self(password::generate(length))
+        Self(password::generate(length, random::fill))
     }
 
     /// Creates a non-sensitive value for the demo.

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
 use coffer_core::secret::fields::FieldName;
+use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use super::backup::parse_time;
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
-use crate::limits::PASSWORD_CHARACTERS;
 
 /// The default length of a generated password.
 const LENGTH_DEFAULT: &str = "32";

@@ -6,6 +6,7 @@ pub mod class;
 pub mod driver;
 pub mod fields;
 pub mod lifecycle;
+pub mod password;
 pub mod rollout;
 pub mod rotation;
 pub mod trash;

@@ -3,18 +3,16 @@
 
 use zeroize::Zeroizing;
 
-use crate::random;
-
 const CHARACTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
 /// Generates a password of `length` characters. The buffer never grows, since reallocating would
 /// leave copies in memory.
-pub(crate) fn generate(length: usize) -> Zeroizing<Vec<u8>> {
+pub fn generate(length: usize, mut fill_random: impl FnMut(&mut [u8; 64])) -> Zeroizing<Vec<u8>> {
     let mut password = Zeroizing::new(Vec::<u8>::with_capacity(length));
     let mut drawn = Zeroizing::new([0_u8; 64]);
     while password.len() < length {
-        random::fill(&mut drawn);
-        let missing = length - password.len();
+        fill_random(&mut drawn);
+        let missing = length.saturating_sub(password.len());
         password.extend(drawn.iter().filter_map(|byte| character(*byte)).take(missing));
     }
     password
@@ -22,9 +20,7 @@ pub(crate) fn generate(length: usize) -> Zeroizing<Vec<u8>> {
 
 /// Maps a random byte to a character. Rejects the highest byte values to avoid modulo bias.
 fn character(byte: u8) -> Option<u8> {
-    let rounds = 256 / CHARACTERS.len();
-    let number = usize::from(byte);
-    (number < rounds * CHARACTERS.len()).then(|| CHARACTERS[number % CHARACTERS.len()])
+    CHARACTERS.get(usize::from(byte / 4)).copied()
 }
 
 #[cfg(test)]
@@ -42,6 +38,8 @@ mod tests {
 
     #[test]
     fn passwords_are_unique_and_have_requested_length() {
+        let mut bytes = (0..=250).cycle();
+        let mut generate = |length| generate(length, |to| to.fill_with(|| bytes.next().unwrap()));
         for length in [8, 32, 1_024] {
             let password = generate(length);
             assert_eq!(password.len(), length);
