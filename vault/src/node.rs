@@ -41,6 +41,7 @@ use coffer_manager::controllers::root_rotation::RootRotation;
 use coffer_manager::controllers::scheduler::Scheduler;
 use coffer_manager::controllers::secret_drivers::SecretDrivers;
 use coffer_manager::controllers::secret_rollout::SecretRollout;
+use coffer_manager::controllers::secret_rotation::SecretRotation;
 use coffer_manager::controllers::stored_certificates::StoredCertificates;
 use coffer_manager::controllers::trash_expiry::TrashExpiry;
 use coffer_manager::controllers::workload_ca::WorkloadCa;
@@ -352,6 +353,7 @@ impl Daemon {
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
         tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
         tokio::spawn(controllers::run(
             SecretDrivers::at(self.config.plugins.clone()),
             Arc::clone(&manager),

@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161, 180, 200, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -185,6 +185,8 @@ pub mod command {
         ChangeSeat(super::ChangeSeat),
         #[prost(message, tag = "160")]
         EndCanary(super::EndCanary),
+        #[prost(message, tag = "300")]
+        Rotation(super::RotationAction),
         #[prost(message, tag = "161")]
         ReportVolumes(super::NodeVolumes),
         #[prost(message, tag = "180")]
@@ -238,6 +240,99 @@ pub struct EndCanary {
     /// Absent if the canary passed.
     #[prost(message, optional, tag = "3")]
     pub failure: ::core::option::Option<CanaryFailure>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotationAction {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(oneof = "rotation_action::Action", tags = "2, 3, 4, 5, 6, 7, 8")]
+    pub action: ::core::option::Option<rotation_action::Action>,
+}
+/// Nested message and enum types in `RotationAction`.
+pub mod rotation_action {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "2")]
+        Set(super::RotationSchedule),
+        #[prost(bool, tag = "3")]
+        Remove(bool),
+        #[prost(bool, tag = "4")]
+        Start(bool),
+        #[prost(bool, tag = "5")]
+        Cancel(bool),
+        #[prost(bool, tag = "6")]
+        Advance(bool),
+        #[prost(message, tag = "7")]
+        Create(super::NewVersion),
+        #[prost(bool, tag = "8")]
+        FailToCreate(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotationSchedule {
+    #[prost(uint64, tag = "1")]
+    pub every_secs: u64,
+    #[prost(string, optional, tag = "2")]
+    pub job: ::core::option::Option<::prost::alloc::string::String>,
+    /// Two names, separated by a comma.
+    #[prost(string, optional, tag = "3")]
+    pub users: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "4")]
+    pub canary: u32,
+    #[prost(uint32, tag = "5")]
+    pub length: u32,
+    #[prost(uint64, tag = "6")]
+    pub timeout_secs: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SecretRotation {
+    #[prost(message, optional, tag = "1")]
+    pub schedule: ::core::option::Option<RotationSchedule>,
+    /// Absent for root.
+    #[prost(string, optional, tag = "2")]
+    pub author: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "3")]
+    pub is_paused: bool,
+    #[prost(uint64, tag = "4")]
+    pub rounds: u64,
+    #[prost(uint64, optional, tag = "5")]
+    pub last_at: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "6")]
+    pub next_at: u64,
+    #[prost(uint64, tag = "12")]
+    pub step_at: u64,
+    #[prost(uint32, tag = "13")]
+    pub failures: u32,
+    #[prost(uint64, optional, tag = "14")]
+    pub retry_at: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "15")]
+    pub trouble: ::core::option::Option<CanaryFailure>,
+    #[prost(oneof = "secret_rotation::Step", tags = "7, 8, 9, 10, 11")]
+    pub step: ::core::option::Option<secret_rotation::Step>,
+}
+/// Nested message and enum types in `SecretRotation`.
+pub mod secret_rotation {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(bool, tag = "7")]
+        Idle(bool),
+        #[prost(bool, tag = "8")]
+        Waiting(bool),
+        #[prost(message, tag = "9")]
+        Testing(super::RotationTest),
+        /// These two hold the number of the round's version.
+        #[prost(uint32, tag = "10")]
+        Canary(u32),
+        #[prost(uint32, tag = "11")]
+        Halted(u32),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotationTest {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(uint64, tag = "2")]
+    pub since_index: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanaryFailure {
@@ -2357,6 +2452,8 @@ pub struct Value {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Lifecycle {
+    #[prost(message, optional, tag = "300")]
+    pub rotation: ::core::option::Option<SecretRotation>,
     #[prost(bool, tag = "1")]
     pub cas_required: bool,
     #[prost(uint64, tag = "2")]

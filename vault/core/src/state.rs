@@ -68,6 +68,7 @@ mod recover;
 mod restore;
 mod rights;
 mod roots;
+mod rotation;
 mod seats;
 mod secrets;
 mod services;
@@ -89,6 +90,7 @@ pub use issued::{Issued, Revoked};
 use members::Members;
 pub use policy_file::{FactChange, Plan};
 pub use restore::StateBuilder;
+pub use rotation::DueStep;
 pub use secrets::Values;
 pub use tasks::Tasks;
 pub use tokens::Tokens;
@@ -243,6 +245,7 @@ impl State {
             return Applied { outcome: answer.clone(), events: Vec::new(), attribution };
         }
         let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        let author = self.schedule_author(&rights, &command.action).or(author);
         let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new(), audited: None };
         let canaries = self.canaries_started(&rights, &command.action);
         #[cfg(debug_assertions)]

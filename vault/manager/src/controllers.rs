@@ -17,6 +17,7 @@ pub mod root_rotation;
 pub mod scheduler;
 pub mod secret_drivers;
 pub mod secret_rollout;
+pub mod secret_rotation;
 pub mod stored_certificates;
 pub mod trash_expiry;
 pub mod workload_ca;

@@ -14,6 +14,7 @@ mod node;
 mod object;
 mod outcome;
 mod root;
+mod rotation;
 mod seat;
 mod service;
 mod settings;

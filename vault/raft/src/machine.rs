@@ -281,8 +281,11 @@ impl View {
     fn command(&mut self, index: u64, command: Command, done: &mut ApplyEffects) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
         let is_purge = command.action.purges_deleted();
-        let is_asked =
-            actor.is_some() || matches!(command.action, Action::Secret(SecretAction::EndCanary(_)));
+        let is_asked = actor.is_some()
+            || matches!(
+                command.action,
+                Action::Secret(SecretAction::EndCanary(_) | SecretAction::Rotation(_))
+            );
         let touched = if is_asked || is_purge { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
         let activates = matches!(

@@ -4,10 +4,12 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::Versioned;
 use super::canary::Failure;
+use super::fields::{self, FieldName, FieldsError};
+use super::{Class, Versioned};
 use crate::access::SubjectName;
 use crate::id::ObjectId;
+use crate::keys::seal::Plaintext;
 use crate::name::ServiceName;
 use crate::state::command::NewVersion;
 use crate::time::{Timestamp, lifetime};
@@ -71,7 +73,7 @@ pub struct Rotation {
     pub schedule: Schedule,
     /// The identity or group whose rights the schedule uses, or `None` for root.
     pub author: Option<SubjectName>,
-    /// Whether the cluster was restored from a backup, and no operator has resumed the schedule.
+    /// Whether the secret was restored or undeleted, and no operator has resumed the schedule.
     pub is_paused: bool,
     /// The number of rounds that succeeded, and when the last of them did.
     pub rounds: u64,
@@ -132,6 +134,23 @@ impl Schedule {
     /// Returns a schedule with this interval and the default settings.
     pub fn every(every_secs: u64) -> Self {
         Self { every_secs, job: None, users: None, canary: 0, length: 32, timeout_secs: 600 }
+    }
+
+    /// Returns the JSON object `current` with a new password and, if users alternate, the other user.
+    pub fn next_object(
+        &self,
+        current: &Plaintext,
+        password: &Plaintext,
+    ) -> Result<Plaintext, FieldsError> {
+        let set = |object: &Plaintext, field, text: &str| {
+            fields::merge(object, &fields::patch_of(Some((&FieldName::parse(field)?, text)), &[]))
+        };
+        let mut next = set(current, PASSWORD_FIELD, &String::from_utf8_lossy(password.expose()))?;
+        if let Some(users) = &self.users {
+            let user = fields::select(current, &FieldName::parse(USERNAME_FIELD)?)?;
+            next = set(&next, USERNAME_FIELD, users.after(user.expose()))?;
+        }
+        Ok(next.checked(Class::Secret)?)
     }
 
     /// Checks that the schedule is consistent and within limits, and returns it.

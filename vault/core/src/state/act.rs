@@ -36,6 +36,7 @@ impl State {
             SecretAction::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
             SecretAction::Activate(class, targets) => self.activate_versions(stamp, class, targets),
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
+            SecretAction::Rotation(action) => self.act_on_rotation(stamp, *action),
             SecretAction::Kv(action) => self.act_on_kv(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
             SecretAction::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),

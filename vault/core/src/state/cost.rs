@@ -67,7 +67,9 @@ impl State {
                 let held = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held.map(|held| (held / ITEMS_PER_UNIT).max(1)))
             }
-            Action::Secret(SecretAction::Update(..) | SecretAction::Rename(..))
+            Action::Secret(
+                SecretAction::Update(..) | SecretAction::Rename(..) | SecretAction::Rotation(_),
+            )
             | Action::Node(NodeAction::Update(_))
             | Action::Service(
                 ServiceAction::Create(..)

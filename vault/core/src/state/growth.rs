@@ -96,6 +96,9 @@ impl State {
                 let object = self.of_class(*class).get(update.id);
                 relabelled(update.labels.as_ref(), object.map(|object| &object.labels))
             }
+            Action::Secret(SecretAction::Rotation(action)) => {
+                memory(self.growth_of_rotation(action))
+            }
             Action::Secret(SecretAction::Kv(action)) => memory(self.growth_of_kv(action)),
             Action::Node(NodeAction::Update(update)) => {
                 let node = self.node(update.id);

@@ -87,6 +87,7 @@ impl State {
                 let own = self.need_on_value(Verb::Remove, *class, one.id);
                 own.into_iter().chain(self.need_for_api_secret(one.id)).collect()
             }
+            SecretAction::Rotation(action) => self.needs_of_rotation(action),
             SecretAction::EndCanary(_) => on_cluster(),
         }
     }

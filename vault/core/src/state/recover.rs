@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Members, State, VolumeReports};
 use crate::node::Node;
-use crate::secret::Meta;
+use crate::secret::{Meta, Versioned};
 use crate::service::task::Task;
 
 impl State {
@@ -33,6 +33,11 @@ impl State {
         let tasks = jobs.flat_map(|job| before.of_service(job.id));
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
+        }
+        let scheduled: Vec<_> = self.scheduled().map(|secret| Versioned::clone(secret)).collect();
+        for mut secret in scheduled {
+            secret.pause_rotation(self.index);
+            self.secrets.insert(secret);
         }
         // Anyone who has the backup file knows all of its keys and tokens, so schedule key
         // rotations and revoke the join tokens.

@@ -252,6 +252,7 @@ impl State {
         version: NewVersion,
     ) -> Result<Versioned, Refusal> {
         let NewVersion { number, sealed, form, activate, canary, label, .. } = version;
+        before.refuse_during_round()?;
         refuse_object_template(before.is_template, &form)?;
         let mut object = before.clone();
         object.versions.push(Version { number, created_at: stamp.at, sealed, form });
@@ -295,6 +296,7 @@ impl State {
         let mut changed = Vec::new();
         for (id, reference) in targets {
             let mut object = Versioned::clone(values.get(id)?);
+            object.refuse_during_round()?;
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
             self.refuse_deleted(&object, number, stamp.at)?;
@@ -317,6 +319,7 @@ impl State {
         let (mut changed, mut done) = (Vec::new(), Vec::new());
         for id in ids {
             let mut object = Versioned::clone(values.get(id)?);
+            object.refuse_during_round()?;
             let step = self.plan_rollback(class, &object)?;
             if !step.was_canary {
                 self.refuse_deleted(&object, step.to, stamp.at)?;
@@ -430,6 +433,7 @@ impl State {
         object.canary > 0
             || self.services_granted(id).next().is_some()
             || self.holders(id).next().is_some()
+            || object.rotation().is_some()
             || self.driver(id).is_some()
             || self.need_for_api_secret(id).is_some()
     }

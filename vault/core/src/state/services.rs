@@ -96,6 +96,15 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Runs a job again. It keeps its version index, so that an operator's update does not fail.
+    pub(super) fn rerun_job(&mut self, stamp: &mut Stamp, id: ServiceId) -> Result<(), Refusal> {
+        let job = self.service_at_version(id, None)?;
+        let spec = job.spec.clone();
+        let job = self.changed(stamp, job, spec, Cause::Spec, String::new())?;
+        self.put_service(stamp, EventAction::Update, job);
+        Ok(())
+    }
+
     fn service_at_version(&self, id: ServiceId, expected: Option<u64>) -> Result<Service, Refusal> {
         let service = self.services.get(id.object());
         let service = service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;

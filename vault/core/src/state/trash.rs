@@ -228,7 +228,9 @@ impl State {
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
             stamp.event(kind, EventAction::Create, secret.id, secret.name.shared());
             self.drivers.extend(driver.map(|driver| (secret.id, driver)));
-            self.secrets.insert(Versioned { meta, ..secret });
+            let mut secret = Versioned { meta, ..secret };
+            secret.pause_rotation(stamp.index);
+            self.secrets.insert(secret);
         }
         self.delivery_index = stamp.index;
         Ok(Outcome::Done)

@@ -2,6 +2,7 @@
 //! command. Functions named after secrets also handle configs, depending on `class`.
 
 mod patch;
+mod rotation;
 mod transfer;
 mod trash;
 

@@ -35,11 +35,13 @@ pub(super) fn decision_from(end: stored::EndCanary) -> Result<Box<Decision>, Cod
     }))
 }
 
-fn failure_to(Failure { service, reason }: &Failure) -> stored::CanaryFailure {
+pub(super) fn failure_to(Failure { service, reason }: &Failure) -> stored::CanaryFailure {
     stored::CanaryFailure { service: service.clone(), reason: reason.clone() }
 }
 
-fn failure_from(stored::CanaryFailure { service, reason }: stored::CanaryFailure) -> Failure {
+pub(super) fn failure_from(
+    stored::CanaryFailure { service, reason }: stored::CanaryFailure,
+) -> Failure {
     Failure { service, reason }
 }
 

@@ -17,6 +17,7 @@ use coffer_proto::stored::kv_action::Action as Stored;
 
 use super::common::{sealed_from, sealed_to};
 use super::new_value::form_from;
+use super::rotation::{rotation_from, rotation_to};
 use super::{CodecError, needed};
 
 pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
@@ -170,6 +171,7 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
         all.iter().map(|(number, at)| (*number, at.nanos())).collect()
     };
     stored::Lifecycle {
+        rotation: lifecycle.rotation.as_deref().map(rotation_to),
         cas_required: lifecycle.rules.cas_required,
         delete_after_secs: lifecycle.rules.delete_after_secs,
         deleted: times(&lifecycle.deleted),
@@ -177,11 +179,13 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
     }
 }
 
-pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Lifecycle {
-    let stored::Lifecycle { cas_required, delete_after_secs, deleted, destroyed } = lifecycle;
+pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
+    let stored::Lifecycle { rotation, cas_required, delete_after_secs, deleted, destroyed } =
+        lifecycle;
     let times = |all: BTreeMap<u32, u64>| {
         all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
     };
     let rules = WriteRules { cas_required, delete_after_secs };
-    Lifecycle { rotation: None, rules, deleted: times(deleted), destroyed: times(destroyed) }
+    let rotation = rotation.map(rotation_from).transpose()?.map(Into::into);
+    Ok(Lifecycle { rotation, rules, deleted: times(deleted), destroyed: times(destroyed) })
 }

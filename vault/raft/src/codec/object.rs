@@ -300,7 +300,8 @@ pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecErr
         canary: super::common::canary_from(value.canary)?,
     };
     object.versions.set_moves(moves.collect::<Result<_, CodecError>>()?);
-    object.versions.set_lifecycle(value.lifecycle.map(kv::lifecycle_from).unwrap_or_default());
+    let lifecycle = value.lifecycle.map(kv::lifecycle_from).transpose()?;
+    object.versions.set_lifecycle(lifecycle.unwrap_or_default());
     let current = object.current();
     if current > 0
         && object.version(current).is_none()

@@ -15,6 +15,7 @@ use crate::name::SecretName;
 use crate::node::seat::SeatChange;
 use crate::node::{ConfirmedAttributes, KeyPin, Node, NodeStatus, Role, WorkerDescription};
 use crate::secret::canary::Decision;
+use crate::secret::rotation::RotationAction;
 use crate::secret::trash::TrashChange;
 use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
@@ -62,6 +63,7 @@ pub enum SecretAction {
     Rollback(Class, Vec<ObjectId>),
     /// Ends a canary and records whether the leader found that it passed or failed.
     EndCanary(Box<Decision>),
+    Rotation(Box<RotationAction>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
     Kv(KvAction),
@@ -209,6 +211,7 @@ impl SecretAction {
             Self::DestroyVersion(_, one) => vec![one.number],
             Self::Kv(KvAction::Put(put)) => vec![put.number],
             Self::Kv(_)
+            | Self::Rotation(_)
             | Self::Create(..)
             | Self::Remove(..)
             | Self::Purge(_)
@@ -226,6 +229,7 @@ impl SecretAction {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.id).collect(),
             Self::Activate(_, targets) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
+            Self::Rotation(action) => vec![action.secret()],
             Self::Kv(action) => action.objects(),
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),

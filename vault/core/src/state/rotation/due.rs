@@ -1,0 +1,239 @@
+//! Decides which step of a scheduled rotation is due.
+
+use super::after;
+use crate::id::ServiceId;
+use crate::limits::LAG_WARN_SECS;
+use crate::schedule::JobProgress;
+use crate::secret::Versioned;
+use crate::secret::canary::{CanaryResult, Failure};
+use crate::secret::rotation::{Rotation, RoundStep};
+use crate::service::Service;
+use crate::service::task::{Task, TaskState};
+use crate::state::State;
+use crate::state::standby::Obstacle;
+use crate::time::{Timestamp, lifetime};
+use crate::words::quoted;
+
+/// The next thing to do for a scheduled secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DueStep {
+    Begin,
+    /// Add a pending version, which the leader must generate.
+    Create,
+    RunJob(ServiceId),
+    /// Record that the job failed, and schedule another run.
+    Fail(Failure),
+    /// Activate this version, or start its canary.
+    RollOut(u32),
+    /// Record that a canary or an operator has activated this version.
+    Complete(u32),
+    /// End a round whose version an operator has rejected or replaced.
+    Abandon,
+    /// Stop, because the canary of this version failed.
+    Halt(u32),
+    /// Record why the schedule is stuck, or that it no longer is.
+    Report(Option<Failure>),
+}
+
+/// A scheduled secret at one moment.
+struct Round<'a> {
+    state: &'a State,
+    secret: &'a Versioned,
+    rotation: &'a Rotation,
+    now: Timestamp,
+}
+
+impl State {
+    /// Returns the step that is due for a secret, if it has a schedule.
+    pub fn due_step(&self, secret: &Versioned, now: Timestamp) -> Option<DueStep> {
+        let round = Round { state: self, secret, rotation: secret.rotation()?, now };
+        let pending = secret.pending().map(|version| version.number);
+        let due = match round.rotation.step {
+            RoundStep::Canary { version } | RoundStep::Halted { version } => {
+                return round.after_roll_out(version);
+            }
+            RoundStep::Testing { version, .. } if pending != Some(version) => {
+                return Some(DueStep::Abandon);
+            }
+            RoundStep::Idle => round.job().map(|_| round.while_idle()),
+            RoundStep::Waiting => round.job().map(|job| round.while_waiting(job)),
+            RoundStep::Testing { version, since_index } => {
+                round.job().map(|job| round.while_testing(job, version, since_index))
+            }
+        };
+        due.unwrap_or_else(|reason| round.report(Some(Failure { service: String::new(), reason })))
+    }
+}
+
+impl<'a> Round<'a> {
+    /// Returns the schedule's job, or the reason that the schedule cannot run.
+    fn job(&self) -> Result<Option<&'a Service>, String> {
+        let (Self { state, secret, rotation, now }, schedule) = (self, &self.rotation.schedule);
+        let resume = || {
+            let (secs, name) = (schedule.every_secs, quoted(&secret.name));
+            let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+            let (size, unit) =
+                units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
+            format!("coffer secret update --rotate-every {}{unit} {name}", secs.div_ceil(size))
+        };
+        if rotation.is_paused {
+            return Err(format!(
+                "it is paused because the secret was restored. To resume: {}",
+                resume()
+            ));
+        }
+        if let Some(author) = &rotation.author
+            && !state.may_schedule(author, secret, schedule, *now)
+        {
+            return Err(format!(
+                "{author} set the schedule, but no longer has the rights that it needs. To take it over: {}",
+                resume()
+            ));
+        }
+        let job = state.job_for(secret, schedule, *now)?;
+        match &schedule.job {
+            Some(name) if job.is_none() => Err(format!(
+                "job {name} does not exist. Create it, or choose another with --rotate-job"
+            )),
+            Some(_) | None => Ok(job),
+        }
+    }
+
+    fn while_idle(&self) -> Option<DueStep> {
+        if self.now >= self.rotation.next_at { Some(DueStep::Begin) } else { self.report(None) }
+    }
+
+    fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
+        let canary = (self.secret.canary > 0).then(|| {
+            passing("", "it waits for a canary to end. To abort that, roll back".to_owned())
+        });
+        let obstacle = canary
+            .or_else(|| self.state.dependent_on_older(self.secret))
+            .or_else(|| self.earlier_run(job?));
+        self.unless(obstacle, DueStep::Create)
+    }
+
+    /// Finds a task of the job that may still be running. It knows nothing of the next version, and
+    /// would disable it on the server.
+    fn earlier_run(&self, job: &Service) -> Option<Obstacle> {
+        let state = self.state;
+        // A removed service may have been the job.
+        let holders = state.holders(self.secret.id).map(|holder| holder.service);
+        let removed = holders.filter(|id| state.services.get(id.object()).is_none());
+        let mut tasks = removed.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
+        let is_cut_off =
+            |task: &Task| state.node(task.node).is_some() && !state.is_ready(task.node);
+        let task = tasks.find(|task| {
+            !task.status.state.has_ended()
+                || task.status.state == TaskState::Orphaned && is_cut_off(task)
+        })?;
+        let (name, node) = (job.spec.name.as_str(), state.node_name(task.node));
+        let is_lasting = is_cut_off(task);
+        let reason = if is_lasting {
+            format!(
+                "job {name} may still be running on {node}, which is down. Start the node, or remove it"
+            )
+        } else {
+            format!(
+                "an earlier run of job {name} on {node} has not exited. To restart it: coffer service update --force {name}"
+            )
+        };
+        Some(Obstacle { is_lasting, ..passing(name, reason) })
+    }
+
+    fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
+        if let Some(job) = job {
+            // Every task of a later run had the pending version, whoever started that run.
+            let is_new = job.spec_index > since;
+            let progress = JobProgress::of(self.state, job);
+            if !is_new || progress.completed < job.spec.replicas {
+                return if is_new && self.rotation.retry_at.is_none() {
+                    self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
+                } else {
+                    self.when_retry_is_due(DueStep::RunJob(job.id))
+                };
+            }
+            // An operator repaired the job, so there is no reason to wait for the next attempt.
+            let trouble =
+                self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
+            if trouble.is_some_and(|trouble| trouble.service == job.spec.name.as_str()) {
+                return Some(DueStep::Report(None));
+            }
+        }
+        self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version))
+    }
+
+    /// Describes the failure of the job's current run. It leaves out the task's own error, which can
+    /// quote the output of a health check.
+    fn job_failure(&self, job: &Service, progress: JobProgress) -> Option<Failure> {
+        let (name, timeout_secs) = (&job.spec.name, self.rotation.schedule.timeout_secs);
+        let failed = self.state.tasks.of_service(job.id).find(|task| {
+            task.spec_index == job.spec_index
+                && [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
+        });
+        let reason = if let Some(code) = failed.and_then(|task| task.status.exit_code) {
+            format!("job {name} exited with status {code}. See: coffer service logs {name}")
+        } else if failed.is_some() || progress.failed > 0 {
+            format!("job {name} failed. See: coffer service ps --no-trunc {name}")
+        } else if self.now >= after(self.rotation.step_at, timeout_secs) {
+            let timeout = lifetime(timeout_secs);
+            format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
+        } else {
+            return None;
+        };
+        Some(Failure { service: name.to_string(), reason })
+    }
+
+    fn after_roll_out(&self, version: u32) -> Option<DueStep> {
+        let secret = self.secret;
+        let outcome = self.state.canary_outcome(secret.id).filter(|one| one.version == version);
+        let has_failed = outcome.is_some_and(|one| matches!(one.result, CanaryResult::Failed(_)));
+        if secret.current() == version {
+            Some(DueStep::Complete(version))
+        } else if secret.canary_version() == Some(version) {
+            None
+        } else if !has_failed
+            || secret.version(version).is_none()
+            || secret.next != version.saturating_add(1)
+        {
+            Some(DueStep::Abandon)
+        } else {
+            (self.rotation.step != RoundStep::Halted { version }).then_some(DueStep::Halt(version))
+        }
+    }
+
+    /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
+    fn unless(&self, obstacle: Option<Obstacle>, step: DueStep) -> Option<DueStep> {
+        let Some(Obstacle { cause, is_lasting }) = obstacle else {
+            return self.when_retry_is_due(step);
+        };
+        let is_late = self.now >= after(self.rotation.step_at, LAG_WARN_SECS);
+        self.report((is_lasting || is_late).then_some(cause))
+    }
+
+    fn when_retry_is_due(&self, step: DueStep) -> Option<DueStep> {
+        self.rotation.retry_at.is_none_or(|at| self.now >= at).then_some(step)
+    }
+
+    /// Clears a trouble that has passed. A failure stays until the step succeeds.
+    fn recovered(&self) -> Option<DueStep> {
+        self.report(None).filter(|_| self.rotation.failures == 0)
+    }
+
+    fn report(&self, trouble: Option<Failure>) -> Option<DueStep> {
+        (trouble != self.rotation.trouble).then_some(DueStep::Report(trouble))
+    }
+}
+
+/// Returns an obstacle that should go away by itself.
+fn passing(service: &str, reason: String) -> Obstacle {
+    Obstacle { cause: Failure { service: service.to_owned(), reason }, is_lasting: false }
+}
+
+pub(super) fn halted(secret: &Versioned, version: u32) -> Failure {
+    let name = quoted(&secret.name);
+    let reason = format!(
+        "the canary of version {version} failed and was rolled back. To try a new value: coffer secret rotate --generate {name}. To accept this one: coffer secret activate {name}@{version}"
+    );
+    Failure { service: String::new(), reason }
+}

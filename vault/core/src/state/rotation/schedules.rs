@@ -1,0 +1,282 @@
+//! Sets and removes schedules, starts and cancels rounds, and checks the rights for these.
+
+use super::{after, invalid};
+use crate::access::{Kind, RequiredRight, Rights, SubjectName, Verb};
+use crate::secret::fields::FieldName;
+use crate::secret::rotation::{
+    PASSWORD_FIELD, Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX,
+    Schedule, TENANT_INTERVAL_SECS_MIN, USERNAME_FIELD,
+};
+use crate::secret::{Class, Versioned, version_bytes};
+use crate::service::{Grant, Mode, Service};
+use crate::state::command::{Action, Refusal, SecretAction};
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+use crate::words::quoted;
+
+impl State {
+    pub(super) fn change_schedule(
+        &mut self,
+        stamp: &mut Stamp,
+        mut secret: Versioned,
+        change: RotationChange,
+    ) -> Result<(), Refusal> {
+        let name = secret.name.clone();
+        let known = secret.rotation().cloned().ok_or_else(|| {
+            invalid(format!(
+                "secret '{name}' has no rotation schedule. Set one with --rotate-every"
+            ))
+        });
+        let (detail, rotation) = match change {
+            RotationChange::Set(schedule) => (
+                format!("scheduled {schedule}"),
+                Some(self.with_schedule(stamp, &secret, schedule)?),
+            ),
+            RotationChange::Start => ("requested".to_owned(), Some(started(known?, stamp.at)?)),
+            RotationChange::Remove => {
+                self.cancel_round(&mut secret, known?.step)?;
+                ("schedule removed".to_owned(), None)
+            }
+            RotationChange::Cancel => {
+                let mut rotation = known?;
+                if rotation.step == RoundStep::Idle {
+                    return Err(invalid(format!("secret '{name}' has no rotation in progress")));
+                }
+                self.cancel_round(&mut secret, rotation.step)?;
+                rotation.end_round(stamp.at);
+                ("canceled".to_owned(), Some(rotation))
+            }
+        };
+        stamp.audited = Some((String::new(), format!("rotation {detail}")));
+        secret.set_rotation(rotation);
+        self.put(stamp, Class::Secret, vec![secret]);
+        Ok(())
+    }
+
+    fn with_schedule(
+        &self,
+        stamp: &Stamp,
+        secret: &Versioned,
+        schedule: Schedule,
+    ) -> Result<Rotation, Refusal> {
+        let refuse = |why| invalid(format!("cannot schedule secret '{}': {why}", secret.name));
+        let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
+        self.job_for(secret, &schedule, stamp.at).map_err(refuse)?;
+        let author = stamp.author.clone();
+        if let Some(author) = &author {
+            self.admit_author(author, secret, &schedule).map_err(refuse)?;
+        }
+        let Some(known) = secret.rotation() else {
+            return Ok(Rotation {
+                next_at: after(stamp.at, schedule.every_secs),
+                schedule,
+                author,
+                is_paused: false,
+                rounds: 0,
+                last_at: None,
+                step: RoundStep::Idle,
+                step_at: stamp.at,
+                failures: 0,
+                retry_at: None,
+                trouble: None,
+            });
+        };
+        if (&schedule.users, &schedule.job) != (&known.schedule.users, &known.schedule.job) {
+            secret.refuse_during_round()?;
+        }
+        let mut rotation = Rotation { schedule, author, ..resumed(known.clone()) };
+        if rotation.step == RoundStep::Idle {
+            rotation.next_at = after(rotation.step_at, rotation.schedule.every_secs);
+        }
+        Ok(rotation)
+    }
+
+    fn admit_author(
+        &self,
+        author: &SubjectName,
+        secret: &Versioned,
+        schedule: &Schedule,
+    ) -> Result<(), String> {
+        if !self.may_schedule(author, secret, schedule, self.clock) {
+            return Err("your identity, or a single one of your groups, must have all of the rights that the schedule needs".to_owned());
+        }
+        let others = self.scheduled().filter(|other| other.id != secret.id);
+        let authors = others.filter_map(|other| other.rotation()?.author.as_ref());
+        if authors.filter(|other| *other == author).count() >= SCHEDULES_PER_AUTHOR_MAX {
+            return Err(format!(
+                "{author} already has {SCHEDULES_PER_AUTHOR_MAX} schedules. Remove one with --rotate-off"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Takes back a round's version. An untested one is destroyed, so that no one can activate it.
+    fn cancel_round(&self, secret: &mut Versioned, step: RoundStep) -> Result<(), Refusal> {
+        let before = secret.clone();
+        match step {
+            RoundStep::Testing { version, .. } => secret.destroy(version),
+            RoundStep::Canary { .. } => self.make_current(secret, before.current()),
+            RoundStep::Idle | RoundStep::Waiting | RoundStep::Halted { .. } => {}
+        }
+        self.protect_grants(Class::Secret, &before, secret)
+    }
+
+    /// Checks that a schedule suits a secret, and returns its job if that exists.
+    pub(super) fn job_for(
+        &self,
+        secret: &Versioned,
+        schedule: &Schedule,
+        now: Timestamp,
+    ) -> Result<Option<&Service>, String> {
+        if let Some(why) = self.misfit(secret, schedule, now) {
+            return Err(why.to_owned());
+        }
+        let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
+        let Some(job) = job else { return Ok(None) };
+        let (name, spec) = (&job.spec.name, &job.spec);
+        let is_standby =
+            |grant: &Grant| grant.object == secret.id && grant.version.to_string() == "standby";
+        if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
+            Err(format!("service {name} must have --mode replicated-job and at least one replica"))
+        } else if spec.task.grants.iter().any(is_standby) {
+            Ok(Some(job))
+        } else {
+            let source = quoted(&secret.name);
+            Err(format!(
+                "job {name} would not receive the new value. Run: coffer service update --secret-add source={source}@standby,target=standby {name}"
+            ))
+        }
+    }
+
+    /// Returns the reason that a round could not generate the secret's next value.
+    fn misfit(&self, secret: &Versioned, schedule: &Schedule, now: Timestamp) -> Option<&str> {
+        let current = secret.current_version();
+        let Some(current) =
+            current.filter(|one| self.refuse_deleted(secret, one.number, now).is_ok())
+        else {
+            return Some("it has no readable version. Undelete one, or write a new one");
+        };
+        let has =
+            |name| FieldName::parse(name).is_ok_and(|name| current.form.has(secret.id, &name));
+        if secret.is_template || self.driver(secret.id).is_some() {
+            Some("a template, or a value that comes from a driver, cannot be generated")
+        } else if schedule.users.is_some() && !(has(USERNAME_FIELD) && has(PASSWORD_FIELD)) {
+            Some(
+                "with --rotate-users, its value must have the fields \"username\" and \"password\"",
+            )
+        } else if current.form.is_object() && !has(PASSWORD_FIELD) {
+            Some("its value has fields, but no field \"password\" to replace")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the memory that a new schedule adds, including the second version that it keeps.
+    pub(in crate::state) fn growth_of_rotation(&self, action: &RotationAction) -> u64 {
+        let RotationAction::Change(id, RotationChange::Set(_)) = action else { return 0 };
+        let secret = self.secrets().get(*id).filter(|secret| secret.rotation().is_none());
+        let current = secret.and_then(|secret| secret.current_version());
+        current.map_or(0, |one| {
+            version_bytes(&one.sealed, &one.form).saturating_add(Rotation::MEMORY_BYTES)
+        })
+    }
+
+    pub(in crate::state) fn needs_of_rotation(
+        &self,
+        action: &RotationAction,
+    ) -> Vec<RequiredRight> {
+        let RotationAction::Change(id, change) = action else {
+            return vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)];
+        };
+        let Some(secret) = self.secrets().get(*id) else { return Vec::new() };
+        match change {
+            RotationChange::Set(schedule) => self.needs_of_schedule(secret, schedule),
+            RotationChange::Start => {
+                self.needs_of_round(secret, secret.rotation().map(|one| &one.schedule))
+            }
+            RotationChange::Remove | RotationChange::Cancel => self.needs_of_round(secret, None),
+        }
+    }
+
+    /// Returns the rights to do by hand what a round does: write and destroy versions, and run the
+    /// schedule's job.
+    fn needs_of_round(
+        &self,
+        secret: &Versioned,
+        schedule: Option<&Schedule>,
+    ) -> Vec<RequiredRight> {
+        let mut needs = self.needs_to_update(Class::Secret, secret.id, false);
+        needs.extend(self.need_on_value(Verb::Remove, Class::Secret, secret.id));
+        let job = schedule.and_then(|schedule| schedule.job.as_ref());
+        needs.extend(job.map(|job| RequiredRight::new(Verb::Write, Kind::Service, job.as_str())));
+        needs
+    }
+
+    fn needs_of_schedule(&self, secret: &Versioned, schedule: &Schedule) -> Vec<RequiredRight> {
+        let mut needs = self.needs_of_round(secret, Some(schedule));
+        if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
+            let why = "rotate more often than once an hour: that needs an admin over '*'";
+            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).to(why));
+        }
+        needs
+    }
+
+    pub(super) fn may_schedule(
+        &self,
+        author: &SubjectName,
+        secret: &Versioned,
+        schedule: &Schedule,
+        now: Timestamp,
+    ) -> bool {
+        let rights = self.policy.rights_of_subject(author, now);
+        self.needs_of_schedule(secret, schedule)
+            .iter()
+            .all(|need| rights.binding_for(need).is_some())
+    }
+
+    pub(super) fn rights_of_author(&self, author: Option<&SubjectName>, now: Timestamp) -> Rights {
+        author.map_or_else(Rights::root, |author| self.policy.rights_of_subject(author, now))
+    }
+
+    /// If an action sets a schedule, returns the subject whose rights it will use: the caller's
+    /// identity, or else a group that the caller belongs to only through its login.
+    pub(in crate::state) fn schedule_author(
+        &self,
+        rights: &Rights,
+        action: &Action,
+    ) -> Option<SubjectName> {
+        let Action::Secret(SecretAction::Rotation(action)) = action else { return None };
+        let RotationAction::Change(id, RotationChange::Set(schedule)) = action.as_ref() else {
+            return None;
+        };
+        let secret = self.secrets().get(*id)?;
+        let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
+        subjects.find(|name| self.may_schedule(name, secret, schedule, self.clock))
+    }
+}
+
+/// Lifts a pause, and forgets why the schedule was stuck. The leader reports that again if it still
+/// applies.
+fn resumed(rotation: Rotation) -> Rotation {
+    let has_failed = rotation.failures > 0 || matches!(rotation.step, RoundStep::Halted { .. });
+    Rotation { is_paused: false, trouble: rotation.trouble.filter(|_| has_failed), ..rotation }
+}
+
+fn started(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> {
+    let mut rotation = resumed(rotation);
+    match rotation.step {
+        RoundStep::Idle | RoundStep::Halted { .. } => {
+            rotation.enter(RoundStep::Waiting, now);
+            rotation.next_at = now;
+        }
+        RoundStep::Waiting | RoundStep::Testing { .. } => {
+            rotation.retry_at = rotation.retry_at.map(|_| now);
+        }
+        RoundStep::Canary { version } => {
+            return Err(invalid(format!(
+                "the canary of version {version} is still running. Wait for it, or use --cancel"
+            )));
+        }
+    }
+    Ok(rotation)
+}

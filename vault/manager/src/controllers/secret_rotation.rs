@@ -1,0 +1,95 @@
+//! Advances the rounds of scheduled rotations. Runs on the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::secret::Versioned;
+use coffer_core::secret::rotation::{RotationAction, RoundStep};
+use coffer_core::state::command::{Action, SecretAction};
+use coffer_core::state::{DueStep, State};
+use coffer_core::time::Timestamp;
+use coffer_os::error_chain::chain;
+use coffer_os::throttle::Throttle;
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::{CallError, Manager};
+
+/// The interval between checks. Deadlines, rights and reports of held versions wake no controller.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The most steps that one author gets in one pass, so that no author delays the others for long.
+const STEPS_PER_AUTHOR_MAX: usize = 8;
+
+/// The controller for rotation schedules.
+pub struct SecretRotation;
+
+impl Controller for SecretRotation {
+    const NAME: &'static str = "secret-rotation";
+    const RETRY: Duration = POLL_INTERVAL;
+    type Watched = Option<(u64, u64)>;
+    type Error = CallError;
+
+    fn watched(&self, state: &State) -> Self::Watched {
+        state.scheduled().next().map(|_| (state.workload_index(), state.delivery_index()))
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, CallError> {
+        if !leads || view.state.scheduled().next().is_none() {
+            return Ok(Next::Change);
+        }
+        let now = manager.now().max(view.state.clock());
+        let found = view.on_other_thread(move |state| {
+            let look = Throttle::begin();
+            (due_steps(state, now), look.end())
+        });
+        let (due, rest) = found.await;
+        for (secret, step) in &due {
+            let action = action_for(manager, &view.state, secret, step);
+            manager.act(Action::Secret(SecretAction::Rotation(Box::new(action)))).await?;
+        }
+        rest.take().await;
+        Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
+    }
+}
+
+/// Returns the steps for one pass. Rounds in progress come before new ones, and older before newer.
+fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Versioned>, DueStep)> {
+    let mut by_author = BTreeMap::<_, Vec<_>>::new();
+    for secret in state.scheduled() {
+        if let Some((rotation, step)) = secret.rotation().zip(state.due_step(secret, now)) {
+            by_author.entry(&rotation.author).or_default().push((Arc::clone(secret), step));
+        }
+    }
+    let first = by_author.into_values().flat_map(|mut steps| {
+        steps.sort_by_key(|(secret, _)| {
+            secret.rotation().map(|one| (one.step == RoundStep::Idle, one.next_at))
+        });
+        steps.into_iter().take(STEPS_PER_AUTHOR_MAX)
+    });
+    first.collect()
+}
+
+fn action_for(
+    manager: &Manager,
+    state: &State,
+    secret: &Versioned,
+    step: &DueStep,
+) -> RotationAction {
+    let Some(rotation) = secret.rotation().filter(|_| *step == DueStep::Create) else {
+        return RotationAction::Advance(secret.id);
+    };
+    match manager.generate_version(state, secret, &rotation.schedule) {
+        Ok(version) => RotationAction::Create(version),
+        Err(error) => {
+            let error = chain(&error);
+            tracing::warn!(secret = %secret.id, error, "cannot generate a value for a rotation");
+            RotationAction::FailToCreate(secret.id)
+        }
+    }
+}

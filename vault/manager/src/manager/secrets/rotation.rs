@@ -1,0 +1,51 @@
+//! Changes rotation schedules, and generates the values of their rounds.
+
+use coffer_core::keys::seal::Plaintext;
+use coffer_core::secret::rotation::{RotationAction, RotationChange, Schedule};
+use coffer_core::secret::{Class, Versioned, password};
+use coffer_core::state::State;
+use coffer_core::state::command::{Action, NewVersion, SecretAction};
+use coffer_os::entropy;
+
+use super::{NextVersion, Readers};
+use crate::manager::{AccessError, CallError, Changed, Manager, RequestContext};
+
+impl Manager {
+    /// Sets or removes a secret's schedule, or starts or cancels a round.
+    pub async fn change_rotation(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        change: RotationChange,
+    ) -> Result<Changed, CallError> {
+        let id = self.find_value(&context, Class::Secret, reference).await?;
+        let action = SecretAction::Rotation(Box::new(RotationAction::Change(id, change)));
+        self.change(context, vec![id], Action::Secret(action)).await
+    }
+
+    /// Generates and seals the next version of a scheduled secret.
+    pub(crate) fn generate_version(
+        &self,
+        state: &State,
+        secret: &Versioned,
+        schedule: &Schedule,
+    ) -> Result<NewVersion, AccessError> {
+        let mut value =
+            Plaintext::new(password::generate(schedule.length, |to| entropy::fill(to)).to_vec());
+        let object = secret.current_version().filter(|current| current.form.is_object());
+        if let Some(current) = object {
+            let current = self.open_version(Class::Secret, secret.id, current)?;
+            let current = Plaintext::new(current.expose().to_vec());
+            value = schedule.next_object(&current, &value).map_err(CallError::from)?;
+        }
+        let next = NextVersion {
+            reference: secret.id.to_string(),
+            value,
+            is_object: object.is_some(),
+            expected: Some(secret.meta.version_index),
+        };
+        let (context, readers) = (RequestContext::default(), Readers::First(0));
+        let mut sealed = self.seal_next(state, &context, Class::Secret, &[next], readers, None)?;
+        Ok(sealed.pop().expect("one value becomes one version"))
+    }
+}

@@ -1,0 +1,120 @@
+//! Encoding of rotation schedules and their actions.
+
+use coffer_core::access::SubjectName;
+use coffer_core::id::ObjectId;
+use coffer_core::name::ServiceName;
+use coffer_core::secret::rotation::{
+    Rotation, RotationAction, RotationChange, RoundStep, Schedule, Users,
+};
+use coffer_core::state::command::SecretAction;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::rotation_action::Action as Stored;
+use coffer_proto::stored::secret_rotation::Step;
+
+use super::common::canary_from;
+use super::delivery::{failure_from, failure_to};
+use super::new_value::{new_version_from, new_version_to};
+use super::{CodecError, needed};
+
+pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
+    let stored = match action {
+        RotationAction::Change(_, RotationChange::Set(one)) => Stored::Set(schedule_to(one)),
+        RotationAction::Change(_, RotationChange::Remove) => Stored::Remove(true),
+        RotationAction::Change(_, RotationChange::Start) => Stored::Start(true),
+        RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
+        RotationAction::Advance(_) => Stored::Advance(true),
+        RotationAction::Create(version) => Stored::Create(new_version_to(version)),
+        RotationAction::FailToCreate(_) => Stored::FailToCreate(true),
+    };
+    stored::RotationAction { id: action.secret().to_string(), action: Some(stored) }
+}
+
+pub(super) fn action_from(stored: stored::RotationAction) -> Result<SecretAction, CodecError> {
+    let id = ObjectId::parse(&stored.id)?;
+    let action = match stored.action.ok_or(CodecError::UnknownAction)? {
+        Stored::Set(one) => RotationAction::Change(id, RotationChange::Set(schedule_from(&one)?)),
+        Stored::Remove(_) => RotationAction::Change(id, RotationChange::Remove),
+        Stored::Start(_) => RotationAction::Change(id, RotationChange::Start),
+        Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),
+        Stored::Advance(_) => RotationAction::Advance(id),
+        Stored::Create(version) => RotationAction::Create(new_version_from(version)?),
+        Stored::FailToCreate(_) => RotationAction::FailToCreate(id),
+    };
+    Ok(SecretAction::Rotation(Box::new(action)))
+}
+
+fn schedule_to(schedule: &Schedule) -> stored::RotationSchedule {
+    stored::RotationSchedule {
+        every_secs: schedule.every_secs,
+        job: schedule.job.as_ref().map(ToString::to_string),
+        users: schedule.users.as_ref().map(ToString::to_string),
+        canary: schedule.canary.into(),
+        length: schedule.length.try_into().unwrap_or(u32::MAX),
+        timeout_secs: schedule.timeout_secs,
+    }
+}
+
+fn schedule_from(stored: &stored::RotationSchedule) -> Result<Schedule, CodecError> {
+    let users = stored.users.as_deref().map(Users::parse).transpose();
+    Ok(Schedule {
+        every_secs: stored.every_secs,
+        job: stored.job.as_deref().map(ServiceName::parse).transpose()?,
+        users: users.map_err(|_| CodecError::Range { field: "users" })?,
+        canary: canary_from(stored.canary)?,
+        length: stored.length.try_into().unwrap_or(usize::MAX),
+        timeout_secs: stored.timeout_secs,
+    })
+}
+
+pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
+    let step = match rotation.step {
+        RoundStep::Idle => Step::Idle(true),
+        RoundStep::Waiting => Step::Waiting(true),
+        RoundStep::Testing { version, since_index } => {
+            Step::Testing(stored::RotationTest { version, since_index })
+        }
+        RoundStep::Canary { version } => Step::Canary(version),
+        RoundStep::Halted { version } => Step::Halted(version),
+    };
+    stored::SecretRotation {
+        schedule: Some(schedule_to(&rotation.schedule)),
+        author: rotation.author.as_ref().map(ToString::to_string),
+        is_paused: rotation.is_paused,
+        rounds: rotation.rounds,
+        last_at: rotation.last_at.map(Timestamp::nanos),
+        next_at: rotation.next_at.nanos(),
+        step: Some(step),
+        step_at: rotation.step_at.nanos(),
+        failures: rotation.failures,
+        retry_at: rotation.retry_at.map(Timestamp::nanos),
+        trouble: rotation.trouble.as_ref().map(failure_to),
+    }
+}
+
+pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, CodecError> {
+    let step = match needed("step", stored.step)? {
+        Step::Idle(_) => RoundStep::Idle,
+        Step::Waiting(_) => RoundStep::Waiting,
+        Step::Testing(stored::RotationTest { version, since_index }) => {
+            RoundStep::Testing { version, since_index }
+        }
+        Step::Canary(version) => RoundStep::Canary { version },
+        Step::Halted(version) => RoundStep::Halted { version },
+    };
+    let author = stored.author.as_deref().map(SubjectName::parse).transpose();
+    let schedule = schedule_from(&needed("schedule", stored.schedule)?)?.checked();
+    Ok(Rotation {
+        schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
+        author: author.map_err(|_| CodecError::Range { field: "subject" })?,
+        is_paused: stored.is_paused,
+        rounds: stored.rounds,
+        last_at: stored.last_at.map(Timestamp::from_nanos),
+        next_at: Timestamp::from_nanos(stored.next_at),
+        step,
+        step_at: Timestamp::from_nanos(stored.step_at),
+        failures: stored.failures,
+        retry_at: stored.retry_at.map(Timestamp::from_nanos),
+        trouble: stored.trouble.map(failure_from),
+    })
+}
