@@ -8,7 +8,8 @@ mod files;
 mod server;
 mod unflushed;
 
-use std::ffi::CString;
+use std::collections::VecDeque;
+use std::ffi::{CString, OsStr};
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -60,6 +61,8 @@ struct Shared {
     faults: Mutex<DiskFaults>,
     files: Mutex<Files>,
     waiting: Mutex<Vec<PendingFlush>>,
+    /// The names of the files that have yet to change before the power is cut.
+    countdown: Mutex<VecDeque<String>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -69,6 +72,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Shared {
     fn faults(&self) -> DiskFaults {
         *lock(&self.faults)
+    }
+
+    /// Advances the countdown after a file was created, replaced or removed.
+    fn count_change(&self, name: &OsStr) {
+        let mut countdown = lock(&self.countdown);
+        if countdown.front().is_some_and(|next| name == next.as_str()) {
+            countdown.pop_front();
+            lock(&self.faults).is_off |= countdown.is_empty();
+        }
     }
 
     /// Completes or fails a flush, and sends the reply.
@@ -134,6 +146,7 @@ impl BadDisk {
             faults: Mutex::default(),
             files: Mutex::new(Files::below(below)),
             waiting: Mutex::default(),
+            countdown: Mutex::default(),
         });
         let server = Server::new(Arc::clone(&shared));
         let mut config = Config::default();
@@ -163,8 +176,20 @@ impl BadDisk {
         self.set(|faults| *faults = DiskFaults { is_off: true, ..DiskFaults::default() });
     }
 
+    /// Cuts the power once files with these names have been created, replaced or removed, in this
+    /// order. The last change is not flushed, so it may be lost.
+    pub fn power_off_after(&self, names: &[String]) {
+        *lock(&self.shared.countdown) = names.iter().cloned().collect();
+    }
+
+    /// Returns whether the power is cut.
+    pub fn is_off(&self) -> bool {
+        self.shared.faults().is_off
+    }
+
     /// Restores power, leaving only the data that survived. No file on the disk may be open.
     pub fn power_on(&self, rng: &mut SeededRng) {
+        lock(&self.shared.countdown).clear();
         lock(&self.shared.files).after_outage(rng);
         self.set(|faults| *faults = DiskFaults::default());
     }

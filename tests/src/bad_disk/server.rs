@@ -86,6 +86,7 @@ impl Server {
         let file = options.read(true).write(true).create_new(true).mode(mode).open(&path)?;
         file.set_permissions(fs::Permissions::from_mode(mode & 0o7777))?;
         let number = lock(&self.shared.files).made(&path);
+        self.shared.count_change(name);
         Ok((attr(number, &file.metadata()?), file))
     }
 
@@ -128,7 +129,9 @@ impl Server {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         fs::symlink_metadata(&path)?;
-        lock(&self.shared.files).remove(&path)
+        lock(&self.shared.files).remove(&path)?;
+        self.shared.count_change(name);
+        Ok(())
     }
 
     /// Completes a flush immediately, after a delay, or once the disk stops hanging.
@@ -265,7 +268,7 @@ impl Filesystem for Server {
                 _ => files.rename(&from, &to),
             }
         });
-        answer(renamed, reply);
+        answer(renamed.map(|()| self.shared.count_change(new_name)), reply);
     }
 
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
