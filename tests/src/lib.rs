@@ -33,6 +33,7 @@ pub mod stolen_root;
 pub mod stranger;
 pub mod supervisor;
 pub mod trace;
+pub mod unlock_tools;
 pub mod vault_api;
 pub mod wait;
 pub mod warnings;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::packages::{self, conda, debian, npm, python};
+use crate::unlock_tools::{OVERLAY, UnlockTools};
 use crate::{Scratch, skipped};
 
 /// hvac, and the packages that its own tests need.
@@ -46,6 +47,9 @@ fn launcher(name: &str) -> Option<(&str, String)> {
             // Debian's certbot is too old to request renewal information.
             let library = python("certbot", &["certbot==5.8.0"])?;
             (name, format!("{} {}/bin/certbot", python_with(&library)?, quoted(&library)))
+        }
+        "mount-unlock-tools" => {
+            (name, format!("exec sh -ec '{OVERLAY}' {}", quoted(&UnlockTools::fetch()?.image)))
         }
         "hvac" => ("python3", python_with(&python("hvac", &HVAC)?)?),
         "ansible" => {

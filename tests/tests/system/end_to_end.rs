@@ -1,7 +1,7 @@
 //! Tests of the real binaries, from cluster creation to clean shutdown, with `kill -9` in between.
 
 mod canary;
-mod clean_root;
+pub(crate) mod clean_root;
 mod crash;
 pub(crate) mod credentials;
 mod delivery;

@@ -87,14 +87,14 @@ exec env -i container=test /lib/systemd/systemd
 "#;
 
 /// A clean Debian system with the packages in `/media`.
-pub(super) struct Machine {
+pub(crate) struct Machine {
     scratch: Scratch,
     keeper: Child,
 }
 
 impl Machine {
     /// Boots a machine. Reports a skip and returns `None` if that is not possible.
-    pub(super) fn for_test() -> Option<Self> {
+    pub(crate) fn for_test() -> Option<Self> {
         if !is_root() {
             skipped("needs root to boot a separate systemd");
             return None;
@@ -133,13 +133,21 @@ impl Machine {
         Some(machine)
     }
 
+    /// Adds the files in an image's `/usr` that the machine does not have yet.
+    pub(crate) fn add_programs(&self, image: &Path) {
+        let mut tar = clean(Path::new("tar"));
+        tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).arg("usr");
+        Run::of(tar.current_dir(image), b"").assert_ok();
+        self.run("tar -xf /media/image.tar -C / --skip-old-files");
+    }
+
     fn has_started(&self) -> bool {
         let state = self.try_run("systemctl is-system-running --wait").stdout;
         ["running\n", "degraded\n"].contains(&state.as_str())
     }
 
     /// Runs a shell command inside the machine.
-    pub(super) fn try_run(&self, line: &str) -> Run {
+    pub(crate) fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut enter = clean(Path::new("nsenter"));
         enter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
@@ -148,7 +156,7 @@ impl Machine {
 
     /// Runs a shell command that must succeed, and returns its output.
     #[track_caller]
-    pub(super) fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         let run = self.try_run(line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run.stdout

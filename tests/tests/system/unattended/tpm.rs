@@ -1,1 +1,190 @@
 //! Unlocking with a TPM and with Tang.
+
+mod devices;
+mod power;
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Command;
+
+use coffer_tests::scratch::random_name;
+use coffer_tests::unlock_tools::UnlockTools;
+use coffer_tests::{Daemon, Node, Run, Trace, wait_until, wait_until_none};
+
+use crate::end_to_end::clean_root::Machine;
+use devices::{Device, SWTPM};
+
+fn create_locked_cluster(node: &Node) {
+    node.coffer(&["swarm", "init", "--autolock"]).succeeded();
+    node.secret("password", b"value");
+    wait_for_copy(node, 1);
+}
+
+/// Waits until a manager has an encrypted copy of this version of the unlock key, and of no other.
+#[track_caller]
+fn wait_for_copy(node: &Node, version: usize) {
+    let expected = format!("unlock-key.{version}");
+    wait_until(&format!("{expected} is the only copy"), || {
+        let files = fs::read_dir(node.state_dir().join("cluster")).unwrap().flatten();
+        let names = files.map(|file| file.file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("unlock-key.")).eq([expected.as_str()])
+    });
+}
+
+#[track_caller]
+fn wait_for_secret(node: &Node) {
+    wait_until("the manager serves the secret", || is_serving(node));
+}
+
+fn is_serving(node: &Node) -> bool {
+    node.coffer(&["secret", "read", "password"]).stdout == "value"
+}
+
+#[track_caller]
+fn wait_for_status(node: &Node, text: &str) {
+    wait_until_none(&format!("a status without {text:?}"), || {
+        let status = node.coffer(&["status"]);
+        if status.stdout.contains(text) { Vec::new() } else { vec![status] }
+    });
+}
+
+#[track_caller]
+fn assert_fails(run: &Run, reason: &str) {
+    assert!(run.code != Some(0) && run.stdout.is_empty() && run.stderr.contains(reason), "{run:?}");
+}
+
+#[test]
+fn state_copied_to_another_tpm_stays_locked() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let (Some(node), Some(copy)) = (Node::for_test(), Node::for_test()) else { return };
+    let (tpm, other) = (Device::tpm(&tools), Device::tpm(&tools));
+    let daemon = tpm.start_daemon(&node);
+    create_locked_cluster(&node);
+    let key = node.coffer(&["swarm", "unlock-key", "-q"]).assert_ok();
+    daemon.kill();
+    let mut cp = Command::new("cp");
+    Run::of(cp.arg("-a").arg(node.state_dir()).arg(copy.state_dir()), b"").assert_ok();
+
+    let daemon = other.start_daemon(&copy);
+    wait_for_status(&copy, "integrity check failed");
+    assert_fails(&copy.coffer(&["secret", "read", "password"]), "needs to be unlocked");
+
+    // The owner of a replaced mainboard types the key once.
+    let stored = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();
+    let before = stored();
+    copy.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    wait_until("the manager enrolls with the new TPM", || stored() != before);
+    daemon.kill();
+    let _daemon = other.start_daemon(&copy);
+    wait_for_secret(&copy);
+}
+
+#[test]
+fn tpm_refuses_after_boot_changes_or_during_lockout() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let mut tpm = Device::tpm(&tools);
+    tpm.run("printf key | ./recipe encrypt >bound").succeeded();
+    tpm.run("printf key | COFFER_TPM_PCRS= ./recipe encrypt >unbound").succeeded();
+    tpm.run("echo other firmware | tpm2_pcrevent 7").succeeded();
+    assert_fails(&tpm.run("./recipe decrypt <bound"), "policy");
+    assert_eq!(tpm.run("./recipe decrypt <unbound").stdout, "key");
+
+    tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=1").succeeded();
+    tpm.power_off();
+    tpm.power_on();
+    assert_fails(&tpm.run("./recipe decrypt <bound"), "dictionary attack lockout");
+    tpm.run("tpm2_dictionarylockout --clear-lockout").succeeded();
+    assert_eq!(tpm.run("./recipe decrypt <bound").stdout, "key");
+}
+
+#[test]
+fn one_reachable_tang_server_is_necessary_and_sufficient() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let Some(node) = Node::for_test() else { return };
+    let (mut first, mut second) = (Device::tang(&tools), Device::tang(&tools));
+    let servers = format!("{} {}", first.setting().1, second.setting().1);
+    let [before, after] = [(); 2].map(|()| {
+        let mut command = first.cofferd(&node);
+        command.env("COFFER_TANG_SERVERS", &servers);
+        command
+    });
+    first.power_off();
+    let unresponsive = TcpListener::bind(first.address()).unwrap();
+    let daemon = Daemon::start(&node, before);
+    create_locked_cluster(&node);
+    drop(unresponsive);
+    daemon.kill();
+
+    second.power_off();
+    let _daemon = Daemon::start(&node, after);
+    wait_for_status(&node, "Error communicating with");
+    assert!(!is_serving(&node));
+    // This server did not respond while the manager enrolled.
+    first.power_on();
+    wait_for_secret(&node);
+}
+
+#[test]
+fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
+    let twice = format!("COFFER_TANG_SERVERS='{0} {0}'", tang.setting().1);
+    for (device, setting) in [(&tpm, ""), (&tang, twice.as_str())] {
+        let key = random_name() + &random_name();
+        let strace = "strace --seccomp-bpf -fv -s 65536 -e trace=execve,openat";
+        let both = "sh -c './recipe encrypt | ./recipe decrypt'";
+        let run = device.run(&format!("printf {key} | {setting} {strace} {both}"));
+        assert_eq!(run.stdout, key);
+        assert!(run.stderr.contains(r#"["./recipe", "decrypt"]"#), "nothing was traced");
+        assert_eq!(Trace::of(key.as_bytes()).first_in(run.stderr.as_bytes()), None);
+        for call in run.stderr.lines() {
+            let has_private_jwk = call.contains(r#"\"d\":"#) || call.contains(r#"\"k\":"#);
+            let creates = call.contains("O_CREAT") || call.contains("O_TMPFILE");
+            assert!(!has_private_jwk && (!creates || call.contains("\"/dev/null\"")), "{call}");
+        }
+    }
+}
+
+#[test]
+fn unlock_recipes_refuse_unusable_settings() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
+    for (device, setting, reason) in [
+        (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "TPM"),
+        (&tang, "COFFER_TANG_SERVERS=", "set COFFER_TANG_SERVERS"),
+        (&tang, "COFFER_TANG_SERVERS=http://tang", "expected http://HOST=/PATH"),
+        (&tang, "COFFER_TANG_SERVERS='http://tang\"=/keys'", "must not contain quotes"),
+        (&tang, "COFFER_TANG_SERVERS=http://tang=/missing", "'/missing' not found"),
+    ] {
+        assert_fails(&device.run(&format!("printf key | {setting} ./recipe encrypt")), reason);
+    }
+}
+
+#[test]
+fn unlock_recipes_work_under_the_packaged_unit() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let Some(machine) = Machine::for_test() else { return };
+    let wait_for_success = |line: &str| wait_until(line, || machine.try_run(line).code == Some(0));
+    machine.add_programs(&tools.image);
+    machine.run("dpkg --install /media/coffer.deb && /usr/libexec/tangd-keygen /srv");
+    machine.run(&format!("systemd-run --working-directory=/srv {SWTPM}"));
+    machine.run("systemd-run socat TCP-LISTEN:80,fork 'EXEC:/usr/libexec/tangd /srv'");
+    wait_for_success("test -S /srv/tpm && curl --noproxy '*' -fo /srv/adv http://127.0.0.1/adv");
+
+    for settings in [
+        "unlock-tpm\nCOFFER_TPM_DEVICE=swtpm:path=/srv/tpm",
+        "unlock-tang\nCOFFER_TANG_SERVERS=http://127.0.0.1=/srv/adv",
+    ] {
+        let settings = format!("COFFERD_UNLOCK_COMMAND=/usr/share/coffer/recipes/{settings}");
+        machine.run(&format!("echo '{settings}' >/etc/default/coffer && systemctl restart coffer"));
+        machine.run("coffer swarm init --autolock");
+        wait_for_success("test -e /var/lib/coffer/cluster/unlock-key.1");
+        // A reload replaces the daemon without restarting the unit, as an upgrade does.
+        for action in ["restart", "reload"] {
+            machine.run(&format!("systemctl {action} coffer"));
+            wait_for_success("coffer secret ls && coffer status");
+        }
+        machine.run("coffer swarm leave --force");
+    }
+    assert!(!machine.run("journalctl --no-pager").contains("SWMKEY"));
+}

@@ -1,0 +1,121 @@
+//! Cuts the power of three managers and their TPMs or Tang servers, and loses unflushed writes.
+
+use std::process::Stdio;
+
+use coffer_tests::disk::random::SeededRng;
+use coffer_tests::unlock_tools::UnlockTools;
+use coffer_tests::{BadDisk, Daemon, Node, cluster, wait_until};
+use rustix::process::Signal;
+
+use super::devices::Device;
+use super::{create_locked_cluster, wait_for_copy, wait_for_secret, wait_for_status};
+use crate::lock::run_unread;
+
+const ROTATE: [&str; 3] = ["swarm", "unlock-key", "--rotate"];
+
+/// Three autolocked managers that share a power supply.
+struct Rack<'a> {
+    nodes: &'a [Node; 3],
+    daemons: Vec<Daemon<'a>>,
+    disks: Vec<BadDisk>,
+    /// One device for each manager, or one for all of them.
+    devices: Vec<Device<'a>>,
+    rng: SeededRng,
+}
+
+impl<'a> Rack<'a> {
+    fn new(nodes: &'a [Node; 3], devices: Vec<Device<'a>>) -> Option<Self> {
+        let disks = nodes.iter().map(BadDisk::under).collect::<Option<_>>()?;
+        let rng = SeededRng::new(SeededRng::seed());
+        let mut rack = Self { nodes, daemons: Vec::new(), disks, devices, rng };
+        rack.start_daemons();
+        let [first, others @ ..] = nodes;
+        create_locked_cluster(first);
+        let token = cluster::token(first, "manager");
+        for node in others {
+            // On a busy machine, the join may time out and finish in the background.
+            let joined = cluster::join(node, first, &token);
+            assert!(joined.code == Some(0) || joined.stderr.contains("Timeout"), "{joined:?}");
+        }
+        wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
+        Some(rack)
+    }
+
+    fn start_daemons(&mut self) {
+        let pairs = self.nodes.iter().zip(self.devices.iter().cycle());
+        self.daemons = pairs.map(|(node, device)| device.start_daemon(node)).collect();
+    }
+
+    fn power_cycle(&mut self) {
+        self.disks.iter().for_each(BadDisk::power_off);
+        self.daemons.iter().for_each(|daemon| daemon.signal(Signal::KILL));
+        self.devices.iter_mut().for_each(Device::power_off);
+        self.daemons.clear();
+        self.disks.iter().for_each(|disk| disk.power_on(&mut self.rng));
+        self.devices.iter_mut().for_each(Device::power_on);
+        self.start_daemons();
+        self.nodes.iter().for_each(wait_for_secret);
+    }
+
+    fn wait_until_healthy(&self, version: usize) {
+        self.nodes.iter().for_each(|node| wait_for_copy(node, version));
+        self.nodes.iter().for_each(|node| wait_for_status(node, "\nHealthy."));
+    }
+
+    /// Rotates the unlock key, and cuts each disk's power when it has changed these files.
+    fn rotate_until(&self, changes: &[String]) {
+        self.disks.iter().for_each(|disk| disk.power_off_after(changes));
+        let mut rotate = self.nodes[0].coffer_command(&ROTATE);
+        let mut rotate = rotate.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        // Without a majority, the last manager may never get as far.
+        wait_until(&format!("a majority has changed {changes:?}"), || {
+            self.disks.iter().filter(|disk| disk.is_off()).count() >= 2
+        });
+        rotate.kill().unwrap();
+        rotate.wait().unwrap();
+    }
+}
+
+/// Lists the files that a manager changes, in order, when it replaces this version of the key.
+fn rotation_steps(old: usize) -> [String; 5] {
+    let new = old + 1;
+    [
+        format!("unlock-key.{new}.new"),
+        format!("unlock-key.{new}"),
+        "disk.key.new".to_owned(),
+        "disk.key".to_owned(),
+        format!("unlock-key.{old}"),
+    ]
+}
+
+fn lose_power_at_each_step(devices: Vec<Device<'_>>) {
+    let Some(nodes) = cluster::nodes() else { return };
+    let Some(mut rack) = Rack::new(&nodes, devices) else { return };
+    rack.wait_until_healthy(1);
+    rack.power_cycle();
+    rack.wait_until_healthy(1);
+
+    // Each rotation gets one step further than the previous one.
+    for version in 1..=rotation_steps(1).len() {
+        rack.rotate_until(&rotation_steps(version)[..version]);
+        rack.power_cycle();
+        rack.wait_until_healthy(version + 1);
+    }
+
+    // A key that was never displayed must not take effect, so this warning needs an operator.
+    run_unread(&nodes[0], &ROTATE);
+    rack.power_cycle();
+    wait_for_status(&nodes[0], "a new unlock key is pending");
+}
+
+#[test]
+fn tpm_unlocks_after_power_loss_at_each_rotation_step() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    lose_power_at_each_step((0..3).map(|_| Device::tpm(&tools)).collect());
+}
+
+#[test]
+fn tang_unlocks_after_power_loss_at_each_rotation_step() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    lose_power_at_each_step(vec![Device::tang(&tools)]);
+}
