@@ -20,6 +20,7 @@ mod node;
 mod policy;
 mod reading;
 mod root;
+pub(crate) mod schedule;
 mod service;
 mod settings;
 mod stack;

@@ -16,6 +16,7 @@ mod policy;
 mod reading;
 mod remote;
 mod roots;
+mod schedules;
 mod secrets;
 mod services;
 mod socket;

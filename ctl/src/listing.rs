@@ -10,6 +10,7 @@ use crate::template::{Template, TemplateData, TemplateError};
 use crate::{out, table};
 
 /// One column of a list.
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Column {
     /// The field name in templates.
     pub(crate) field: &'static str,
@@ -21,9 +22,16 @@ pub(crate) struct Column {
     is_abbreviated: bool,
     /// Whether the column may be omitted to fit a narrow terminal.
     is_optional: bool,
+    /// Whether the column is omitted from the default table if all its cells are empty.
+    needs_content: bool,
 }
 
 impl Column {
+    /// Shows the column only if one of its cells is not empty.
+    pub(crate) const fn if_used(self) -> Self {
+        Self { needs_content: true, ..self }
+    }
+
     /// Allows the first column to be truncated, if commands accept a prefix of its cells.
     pub(crate) const fn abbreviated(self) -> Self {
         Self { is_abbreviated: true, ..self }
@@ -41,7 +49,14 @@ pub(crate) const ID_COLUMN: Column = shown("ID", "ID").abbreviated();
 
 /// Creates a column that appears in the default table.
 pub(crate) const fn shown(field: &'static str, header: &'static str) -> Column {
-    Column { field, header, is_shown: true, is_abbreviated: false, is_optional: false }
+    Column {
+        field,
+        header,
+        is_shown: true,
+        is_abbreviated: false,
+        is_optional: false,
+        needs_content: false,
+    }
 }
 
 /// Creates a column that is available only to templates.
@@ -127,9 +142,14 @@ impl Listing {
     }
 
     fn table(&self, short_ids: bool) -> Vec<Vec<String>> {
+        let is_shown = |(at, column): (usize, &Column)| {
+            let has_content = |row: &Row| row.cells.get(at).is_some_and(|cell| !cell.is_empty());
+            column.is_shown && (!column.needs_content || self.rows.iter().any(has_content))
+        };
+        let are_shown: Vec<_> = self.columns.iter().enumerate().map(is_shown).collect();
         let visible = |cells: Vec<String>| -> Vec<String> {
-            let pairs = cells.into_iter().zip(self.columns);
-            pairs.filter(|(_, column)| column.is_shown).map(|(cell, _)| cell).collect()
+            let pairs = cells.into_iter().zip(&are_shown);
+            pairs.filter(|(_, is_shown)| **is_shown).map(|(cell, _)| cell).collect()
         };
         let header = self.columns.iter().map(|column| column.header.to_owned()).collect();
         let shown_id = |id: &str| if short_ids { short_id(id) } else { id.to_owned() };

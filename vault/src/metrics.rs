@@ -4,6 +4,7 @@
 pub(crate) mod cluster_health;
 mod http;
 mod page;
+mod rotation;
 mod text;
 
 use std::net::SocketAddr;

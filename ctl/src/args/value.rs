@@ -9,6 +9,7 @@ use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use super::backup::parse_time;
+use super::schedule::{self, ScheduleArgs};
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
 
 /// The default length of a generated password.
@@ -141,6 +142,7 @@ pub(crate) enum ValueCommand {
         reference: String,
     },
     /// Change a secret's labels or version limit
+    #[command(override_usage = "coffer secret update [OPTIONS] SECRET")]
     #[command(after_help = "Example:\n  coffer secret update --label-add env=prod db-password")]
     Update(ChangeArgs),
 }
@@ -157,7 +159,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "N")]
     pub(crate) version_limit: Option<NonZeroU32>,
     /// Plugin that provides the value instead of a file
-    #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["file", "from_dir", "generate", "trim_newline", "json", "field"])]
+    #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["schedule", "file", "from_dir", "generate", "trim_newline", "json", "field"])]
     pub(crate) driver: Option<String>,
     /// How often to poll the driver, such as 90s, 30m, 6h or 1d. A changed value becomes a new
     /// version [default: never]
@@ -167,7 +169,7 @@ pub(crate) struct CreateArgs {
     pub(crate) content: ContentArgs,
     /// Atomically create one secret per regular file in a directory, named after the file. IDs are
     /// printed in name order
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "file", "generate"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "file", "generate", "schedule"])]
     pub(crate) from_dir: Option<PathBuf>,
     /// Name of the secret
     #[arg(value_name = "SECRET", required_unless_present = "from_dir")]
@@ -176,6 +178,8 @@ pub(crate) struct CreateArgs {
     /// arguments)
     #[arg(value_name = "file|-", conflicts_with = "generate")]
     pub(crate) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleArgs,
 }
 
 /// Options for generating or reading a value.
@@ -237,6 +241,10 @@ pub(crate) struct RotateArgs {
     /// With --json, change only the fields in the file. A field set to null is removed
     #[arg(long, requires = "json")]
     pub(crate) merge: bool,
+    /// Abandon the round in progress. To start a round, or to retry one now, use --generate
+    #[arg(long, help_heading = schedule::HEADING)]
+    #[arg(conflicts_with_all = ["ContentArgs", "activate", "canary", "wait", "label", "if_version", "force", "fetch", "field_rm"])]
+    pub(crate) cancel: bool,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
     /// A secret and a file containing its new value, or any number of SECRET=FILE pairs ('-' can be
@@ -247,6 +255,7 @@ pub(crate) struct RotateArgs {
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true)
+    .args(["every", "job", "users", "canary", "length", "timeout", "rotate_off"])
     .args(["labels_add", "labels_rm", "version_limit"])))]
 pub(crate) struct ChangeArgs {
     /// Add or replace a label
@@ -260,6 +269,11 @@ pub(crate) struct ChangeArgs {
     pub(crate) version_limit: Option<NonZeroU32>,
     #[arg(value_name = "SECRET")]
     pub(crate) reference: String,
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleArgs,
+    /// Remove the schedule, and abandon its round
+    #[arg(long, conflicts_with = "schedule", help_heading = schedule::HEADING)]
+    pub(crate) rotate_off: bool,
 }
 
 /// Parses a password length.
@@ -308,8 +322,9 @@ const VALUE_NAMES: &[(&str, &str)] = &[
     ("SECRET [file|-]", "CONFIG file|-"),
 ];
 
-/// Usage strings for the config commands that have two forms.
+/// Usage strings for the config commands that override theirs.
 const USAGES: &[(&str, &str)] = &[
+    ("update", "coffer config update [OPTIONS] CONFIG"),
     (
         "create",
         "coffer config create [OPTIONS] CONFIG file|-\n       \
@@ -339,6 +354,9 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
                 typed = typed.help(help);
             }
             if ["generate", "deleted", "purge"].contains(&typed.get_id().as_str()) {
+                typed = typed.hide(true);
+            }
+            if typed.get_help_heading() == Some(schedule::HEADING) {
                 typed = typed.hide(true);
             }
             let names = typed.get_value_names().and_then(|names| names.first());

@@ -20,7 +20,7 @@ use crate::client::RollbackStep;
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
-use crate::random;
+use crate::{out, random};
 
 /// Settings applied to every object in a create request.
 #[derive(Default)]
@@ -153,6 +153,11 @@ impl Client {
             request_id: random::bytes::<16>().to_vec(),
         });
         let answer: v1::RotateValuesResponse = self.send(class, "Rotate", request).await?;
+        for name in answer.untested.iter().map(|name| out::printable(name)) {
+            out::error_line(format_args!(
+                "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
+            ));
+        }
         if answer.numbers.len() == count {
             Ok(answer.numbers)
         } else {

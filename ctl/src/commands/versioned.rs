@@ -12,6 +12,8 @@ mod inspect;
 mod list;
 mod newline;
 pub(crate) mod rotate;
+mod round;
+mod schedule;
 pub(crate) mod transfer;
 pub(crate) mod trash;
 mod versions;
@@ -22,6 +24,7 @@ use std::path::Path;
 use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
+use self::schedule::NewSchedule;
 use crate::args::{CreateArgs, ListArgs, ValueCommand};
 use crate::client::{Client, CreateOptions};
 use crate::exit::Failure;
@@ -42,6 +45,12 @@ pub(crate) enum VersionedError {
     StdinTwice(usize),
     #[error("--generate is only for secrets: 'coffer config inspect' would show the password")]
     GeneratedConfig,
+    #[error("only secrets can have a rotation schedule")]
+    ScheduledConfig,
+    #[error("a schedule replaces the field 'password'; pass --field password, or omit --field")]
+    ScheduledField,
+    #[error("a schedule needs an interval; pass --rotate-every")]
+    NoInterval,
     #[error("the value of {0} contains only a newline")]
     OnlyNewline(String),
     #[error("a field must be UTF-8 text: encode the value, for example with base64")]
@@ -80,6 +89,7 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
             trash::purge(host, &references).await
         }
         ValueCommand::Rm { references, .. } => change::remove(host, class, &references).await,
+        ValueCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
         ValueCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         ValueCommand::Edit { reference } => edit::edit(host, class, &reference).await,
         ValueCommand::Activate { targets } => change::activate(host, class, &targets).await,
@@ -100,11 +110,14 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
 
 /// Creates one object, or one per file in a directory, and prints the IDs.
 async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failure> {
+    let schedule = NewSchedule::parse(class, &args)?;
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
     let mut values = match (&args.driver, args.content.generate) {
         (Some(_), _) => vec![(name, Plaintext::none())],
-        (None, Some(length)) => vec![(name, generate(class, length)?)],
+        (None, Some(length)) => {
+            vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
+        }
         (None, None) => {
             let mut read = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
             if !args.content.json {
@@ -113,7 +126,11 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
             read
         }
     };
-    fields::wrap(&mut values, args.content.field.as_ref())?;
+    let user = schedule.as_ref().and_then(|schedule| schedule.first_user.as_deref());
+    match user {
+        Some(user) => schedule::add_user(&mut values, user)?,
+        None => fields::wrap(&mut values, args.content.field.as_ref())?,
+    }
     let labels = labels.into_iter().collect();
     let refresh = args.refresh.unwrap_or(0);
     let options = CreateOptions {
@@ -122,10 +139,13 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         template_driver,
         driver: args.driver.unwrap_or_default(),
         driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
-        is_object: args.content.json || args.content.field.is_some(),
+        is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
     let client = Client::connect(host).await?;
     let ids = client.create_secrets(class, values, &options).await?;
+    if let Some(schedule) = schedule {
+        schedule.set(&client).await?;
+    }
     Ok(out::text(ids.into_iter().map(|id| id + "\n").collect::<String>())?)
 }
 

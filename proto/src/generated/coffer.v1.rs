@@ -2607,6 +2607,72 @@ pub mod sessions_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A secret's rotation schedule and the progress of its round. Times are 0 if there is none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotationStatus {
+    #[prost(uint64, tag = "1")]
+    pub every_secs: u64,
+    #[prost(string, tag = "2")]
+    pub job: ::prost::alloc::string::String,
+    /// Two names separated by a comma, or empty.
+    #[prost(string, tag = "3")]
+    pub users: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub canary: u32,
+    #[prost(uint32, tag = "5")]
+    pub length: u32,
+    #[prost(uint64, tag = "6")]
+    pub timeout_secs: u64,
+    /// The identity or group whose rights the schedule uses, or "root".
+    #[prost(string, tag = "7")]
+    pub author: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub is_paused: bool,
+    /// "idle", "waiting", "testing", "canary" or "halted".
+    #[prost(string, tag = "9")]
+    pub step: ::prost::alloc::string::String,
+    /// The number of rounds that succeeded, and when the last of them did.
+    #[prost(uint64, tag = "10")]
+    pub rounds: u64,
+    #[prost(int64, tag = "11")]
+    pub last_at: i64,
+    /// When the next round is due or, during a round, when this one was.
+    #[prost(int64, tag = "12")]
+    pub next_at: i64,
+    /// The number of failed attempts in this round, and when the next attempt is due.
+    #[prost(uint32, tag = "13")]
+    pub failures: u32,
+    #[prost(int64, tag = "14")]
+    pub retry_at: i64,
+    /// The reason that the schedule is stuck or has failed.
+    #[prost(string, tag = "15")]
+    pub trouble: ::prost::alloc::string::String,
+}
+/// Absent settings keep their values, or get their defaults in a new schedule.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduleSecretRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// Required for a new schedule.
+    #[prost(uint64, optional, tag = "2")]
+    pub every_secs: ::core::option::Option<u64>,
+    /// An empty string removes the job or the users.
+    #[prost(string, optional, tag = "3")]
+    pub job: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub users: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "5")]
+    pub canary: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "6")]
+    pub length: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "7")]
+    pub timeout_secs: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScheduledSecretRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
     /// "IP" or "IP:PORT". Defaults to the address that the daemon was started with.
@@ -3576,6 +3642,8 @@ pub struct Value {
     /// than once.
     #[prost(message, repeated, tag = "10")]
     pub holders: ::prost::alloc::vec::Vec<Holder>,
+    #[prost(message, optional, tag = "320")]
+    pub rotation: ::core::option::Option<RotationStatus>,
     /// The running or most recent canary. This and the following fields are set only when a single
     /// object is requested.
     #[prost(message, optional, tag = "11")]
@@ -3881,6 +3949,9 @@ pub struct RotateValuesResponse {
     pub numbers: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// The secrets that have a rotation job, which has not set or tested these values.
+    #[prost(string, repeated, tag = "320")]
+    pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivateValue {
@@ -8006,6 +8077,92 @@ pub mod secrets_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Copy"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets or changes a rotation schedule, which then uses the caller's rights.
+        pub async fn schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScheduleSecretRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/Schedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "Schedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn unschedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScheduledSecretRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/Unschedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "Unschedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a round of a scheduled secret, or retries a failed one without further delay.
+        pub async fn start_round(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScheduledSecretRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/StartRound",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "StartRound"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn cancel_round(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScheduledSecretRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Secrets/CancelRound",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Secrets", "CancelRound"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
         /// or none.
         pub async fn rotate(
@@ -8196,6 +8353,24 @@ pub mod secrets_server {
         fn copy(
             &self,
             request: tonic::Request<super::TransferRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        /// Sets or changes a rotation schedule, which then uses the caller's rights.
+        fn schedule(
+            &self,
+            request: tonic::Request<super::ScheduleSecretRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn unschedule(
+            &self,
+            request: tonic::Request<super::ScheduledSecretRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        /// Starts a round of a scheduled secret, or retries a failed one without further delay.
+        fn start_round(
+            &self,
+            request: tonic::Request<super::ScheduledSecretRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
+        fn cancel_round(
+            &self,
+            request: tonic::Request<super::ScheduledSecretRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>> + Send;
         /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
         /// or none.
@@ -8779,6 +8954,186 @@ pub mod secrets_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CopySvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Schedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScheduleSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ScheduleSecretRequest>
+                    for ScheduleSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScheduleSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::schedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScheduleSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/Unschedule" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnscheduleSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ScheduledSecretRequest>
+                    for UnscheduleSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScheduledSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::unschedule(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnscheduleSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/StartRound" => {
+                    #[allow(non_camel_case_types)]
+                    struct StartRoundSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ScheduledSecretRequest>
+                    for StartRoundSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScheduledSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::start_round(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StartRoundSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Secrets/CancelRound" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelRoundSvc<T: Secrets>(pub Arc<T>);
+                    impl<
+                        T: Secrets,
+                    > tonic::server::UnaryService<super::ScheduledSecretRequest>
+                    for CancelRoundSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScheduledSecretRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Secrets>::cancel_round(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelRoundSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -121,6 +121,7 @@ impl Record {
         match Call::from_number(self.actor.call).map(Call::path) {
             Some(path) => path,
             None if !self.has_no_caller() => "",
+            None if is_about("rotation ") => "rotation",
             None if !self.versions.is_empty() => "canary",
             None if is_about("issued certificate") => "certificate issued",
             None if is_about("revoked certificate") => "certificate revoked",

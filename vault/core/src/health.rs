@@ -3,6 +3,7 @@
 mod certificates;
 mod delivery;
 mod raft;
+mod rotation;
 
 use std::collections::BTreeMap;
 
@@ -16,9 +17,11 @@ use crate::limits::{
     CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS,
     NO_BACKUPS_WARN_SECS, RESPONSIVE_MS, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
 };
+use crate::name::SecretName;
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
+use crate::secret::canary::Failure;
 use crate::state::{CertificateTroubles, DeliveryTroubles};
 use crate::time::Timestamp;
 use crate::time::approximate;
@@ -121,6 +124,8 @@ pub struct Facts {
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
+    /// The secrets whose rotation schedules are stuck or have failed.
+    pub rotations: Vec<(SecretName, Failure)>,
     pub delivery: DeliveryTroubles,
     pub certificates: CertificateTroubles,
     /// Warnings from other managers about problems that only they can detect (see `own_warnings`).
@@ -180,6 +185,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
     services(&facts.services, &mut all);
+    rotation::warn(&facts.rotations, &mut all);
     certificates::warn(&facts.certificates, &mut all);
     delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);

@@ -28,6 +28,7 @@ use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 
+use super::operator::schedules;
 use super::request_error::RequestError;
 
 /// The length at which commands are truncated in task lists, so that 10,000 tasks fit in one
@@ -234,6 +235,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
         current: object.current(),
         version_limit: state.version_limit(class, object).versions(),
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
+        rotation: object.rotation().map(|rotation| schedules::describe(rights, rotation)),
         ..v1::Value::default()
     }
 }

@@ -20,6 +20,7 @@ mod nodes;
 mod policy;
 mod requests;
 mod roots;
+pub(super) mod schedules;
 mod secrets;
 mod services;
 mod sessions;

@@ -7,6 +7,7 @@ use coffer_core::limits::BATCH_MAX;
 use coffer_core::name::{NameError, TargetError};
 use coffer_core::secret::driver::DriverNameError;
 use coffer_core::secret::fields::FieldsError;
+use coffer_core::secret::rotation::ScheduleError;
 use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_core::service::SpecError;
 use coffer_core::state::filter::FilterError;
@@ -44,6 +45,10 @@ pub(super) enum RequestError {
     Batch { count: usize },
     #[error(transparent)]
     Spec(#[from] SpecError),
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
+    #[error("the secret has no rotation schedule yet; pass --rotate-every to set one")]
+    NoInterval,
     #[error(transparent)]
     Plugin(#[from] DriverNameError),
     /// Matches Swarm's error message.

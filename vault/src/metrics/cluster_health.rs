@@ -49,6 +49,7 @@ impl ClusterHealth {
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
         health.facts.certificates = health.view.state.certificate_troubles(clock::now().secs());
+        health.facts.rotations = health.view.state.rotation_troubles();
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
@@ -130,6 +131,7 @@ impl ClusterHealth {
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),
+            rotations: Vec::new(),
             delivery: DeliveryTroubles::default(),
             certificates: CertificateTroubles::default(),
             peer_warnings: reported_warnings(answers),

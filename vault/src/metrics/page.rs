@@ -14,7 +14,7 @@ use super::cluster_health::{ClusterHealth, ManagerHealth};
 use super::text::{Family, Labels, MetricsWriter, number};
 use crate::node::{CallError, Daemon};
 
-const fn of(name: &'static str, help: &'static str) -> Family {
+pub(super) const fn of(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
 
@@ -22,7 +22,7 @@ fn bool_value(is_so: bool) -> f64 {
     f64::from(u8::from(is_so))
 }
 
-fn count(count: usize) -> f64 {
+pub(super) fn count(count: usize) -> f64 {
     number(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
@@ -50,6 +50,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         disk(&mut text, &manager, &health);
         state_gauges(&mut text, &health);
         workload_certificates(&mut text, &health);
+        super::rotation::write(&mut text, &health);
         audit(&mut text, &health);
         warning_gauges(&mut text, &health);
         controllers(&mut text, &manager);

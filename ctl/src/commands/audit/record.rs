@@ -67,7 +67,13 @@ fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> Strin
 fn has_no_caller(record: &AuditRecord) -> bool {
     matches!(
         record.call.as_str(),
-        "audit" | "canary" | "purge" | "certificate issued" | "certificate revoked" | "workload CA"
+        "audit"
+            | "canary"
+            | "rotation"
+            | "purge"
+            | "certificate issued"
+            | "certificate revoked"
+            | "workload CA"
     )
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, confirm};
+use super::{VersionedError, confirm, schedule};
 use crate::args::ChangeArgs;
 use crate::client::{Client, Labels, MetadataChange, RollbackStep};
 use crate::commands::each;
@@ -94,7 +94,10 @@ pub(super) async fn destroy(
 
 /// Updates an object's labels and version limit.
 pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Result<(), Failure> {
-    let ChangeArgs { labels_add, labels_rm, version_limit, reference } = args;
+    let ChangeArgs { labels_add, labels_rm, version_limit, reference, .. } = args;
+    if !class.is_secret() && (args.rotate_off || !args.schedule.is_empty()) {
+        return Err(VersionedError::ScheduledConfig.into());
+    }
     let client = Client::connect(host).await?;
     let labels = if labels_add.is_empty() && labels_rm.is_empty() {
         None
@@ -104,7 +107,14 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, found.version_index))
     };
-    client.update_secret(class, &reference, MetadataChange { labels, version_limit }).await?;
+    if labels.is_some() || version_limit.is_some() {
+        client.update_secret(class, &reference, MetadataChange { labels, version_limit }).await?;
+    }
+    if args.rotate_off {
+        client.unschedule_secret(&reference).await?;
+    } else if !args.schedule.is_empty() {
+        client.schedule_secret(schedule::request(&reference, &args.schedule)).await?;
+    }
     Ok(out::line(reference)?)
 }
 

@@ -4,7 +4,7 @@
 use coffer_core::secret::Class;
 use coffer_proto::v1;
 
-use super::holders;
+use super::{holders, schedule};
 use crate::args::ListArgs;
 use crate::client::Client;
 use crate::exit::Failure;
@@ -18,6 +18,8 @@ const SECRET_COLUMNS: &[Column] = &[
     shown("Driver", "DRIVER"),
     shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
+    shown("LastRotation", "LAST ROTATION").if_used(),
+    shown("NextRotation", "NEXT ROTATION").if_used(),
     hidden("Labels", "LABELS"),
     shown("HeldBy", "HELD BY"),
 ];
@@ -58,6 +60,10 @@ fn row(class: Class, found: v1::Value, now: i64) -> Row {
     let mut cells = vec![found.id, spec.name];
     cells.extend(driver);
     cells.extend(times.map(|at| human::age(now, at)));
+    if class == Class::Secret {
+        cells
+            .extend(found.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default());
+    }
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
         cells.push(holders::table_cell(&found.holders));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, fields, generate, newline};
+use super::{VersionedError, fields, generate, newline, round};
 use crate::args::RotateArgs;
 use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
@@ -44,6 +44,12 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         newline::trim_or_warn(&mut values, args.content.trim_newline)?;
     }
     fields::wrap(&mut values, args.content.field.as_ref())?;
+    let client = Client::connect(host).await?;
+    if args.content.generate.is_some()
+        && Box::pin(round::start_if_scheduled(&client, &args)).await?
+    {
+        return Ok(());
+    }
     // Create a pending or labeled version even if the value is unchanged, because a later
     // `activate` command or a service that follows the label expects that version to exist.
     let is_named = !args.activate || !args.label.is_empty();
@@ -55,7 +61,6 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         expected: args.if_version,
         only_changed: !args.force && !is_named,
     };
-    let client = Client::connect(host).await?;
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
     out::text(rotated.iter().map(|(name, number)| line(name, *number)).collect::<String>())?;

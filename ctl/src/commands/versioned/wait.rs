@@ -13,10 +13,10 @@ use crate::client::{CallError, Client, RejectionKind};
 use crate::out;
 use crate::progress::ProgressLine;
 
-const CHECK_FIRST: Duration = Duration::from_millis(20);
-const CHECK_MAX: Duration = Duration::from_millis(500);
+pub(super) const CHECK_FIRST: Duration = Duration::from_millis(20);
+pub(super) const CHECK_MAX: Duration = Duration::from_millis(500);
 /// How long to wait before showing progress, so that quick rollouts print nothing.
-const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+pub(super) const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// The conditions to wait for.
 #[derive(Clone, Copy)]

@@ -258,7 +258,7 @@ impl FakeService {
             }
             numbers.push(number);
         }
-        answer(v1::RotateValuesResponse { numbers, index: 12 })
+        answer(v1::RotateValuesResponse { numbers, index: 12, untested: Vec::new() })
     }
 
     fn activate_versions(
@@ -369,6 +369,10 @@ impl_value_service! {
     list_deleted: ListValuesRequest => ListDeletedResponse by not_faked;
     undelete: UndeleteSecretsRequest => ChangeResponse by not_faked;
     purge: RemoveValueRequest => PurgeSecretResponse by not_faked;
+    schedule: ScheduleSecretRequest => ChangeResponse by not_faked;
+    unschedule: ScheduledSecretRequest => ChangeResponse by not_faked;
+    start_round: ScheduledSecretRequest => ChangeResponse by not_faked;
+    cancel_round: ScheduledSecretRequest => ChangeResponse by not_faked;
     plan_transfer: PlanTransferRequest => TransferPlan by not_faked;
     rename: TransferRequest => ChangeResponse by not_faked;
     copy: TransferRequest => ChangeResponse by not_faked;

@@ -146,6 +146,10 @@ calls! {
     SecretsPlanTransfer = 533, "/coffer.v1.Secrets/PlanTransfer", CallRule::Right(Write, Secret);
     SecretsRename = 534, "/coffer.v1.Secrets/Rename", CallRule::Right(Remove, Secret);
     SecretsCopy = 535, "/coffer.v1.Secrets/Copy", CallRule::Right(Write, Secret);
+    SecretsSchedule = 600, "/coffer.v1.Secrets/Schedule", CallRule::Right(Write, Secret);
+    SecretsUnschedule = 601, "/coffer.v1.Secrets/Unschedule", CallRule::Right(Write, Secret);
+    SecretsStartRound = 602, "/coffer.v1.Secrets/StartRound", CallRule::Right(Write, Secret);
+    SecretsCancelRound = 603, "/coffer.v1.Secrets/CancelRound", CallRule::Right(Write, Secret);
     SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", CallRule::Right(Write, Secret);
     SecretsActivate = 25, "/coffer.v1.Secrets/Activate", CallRule::Right(Write, Secret);
     SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", CallRule::Right(Write, Secret);

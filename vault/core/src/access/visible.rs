@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::access::{Kind, Rights, Verb};
 use crate::health::Facts;
 use crate::name::{Folded, Named};
+use crate::secret::canary::Failure;
 use crate::secret::{Class, Versioned};
 use crate::service::Service;
 use crate::state::State;
@@ -121,6 +122,10 @@ impl Rights {
         facts.certificates.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+        facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
+        for (_, trouble) in &mut facts.rotations {
+            trouble.reason = self.reason_of(trouble).to_owned();
+        }
         let (services, delivery) = (&mut facts.services, &mut facts.delivery);
         let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
         for names in [&mut services.crashing, &mut services.short].into_iter().chain(of_delivery) {
@@ -128,6 +133,16 @@ impl Rights {
         }
         for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {
             objects.retain(|(class, name)| self.may(Verb::See, *class, name));
+        }
+    }
+
+    /// Returns the reason for a failure if the caller may read the service that caused it, because
+    /// it may quote a command or a health check's output.
+    pub fn reason_of<'a>(&self, failure: &'a Failure) -> &'a str {
+        if failure.service.is_empty() || self.may(Verb::Read, Kind::Service, &failure.service) {
+            &failure.reason
+        } else {
+            "the cause is in a service that you may not read"
         }
     }
 

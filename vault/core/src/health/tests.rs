@@ -21,6 +21,7 @@ fn healthy() -> Facts {
         hostname: "a".into(),
         has_leader: true,
         has_failed_read: false,
+        rotations: Vec::new(),
         delivery: DeliveryTroubles::default(),
         certificates: CertificateTroubles::default(),
         missing: Vec::new(),

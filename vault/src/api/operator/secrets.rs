@@ -7,6 +7,7 @@ use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::{Named, SecretName};
 use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::secret::rotation::RotationChange;
 use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::filter::Filters;
@@ -20,16 +21,16 @@ use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use super::{holders, transfer, trash};
+use super::{holders, schedules, transfer, trash};
 use crate::api::convert::{self, Denied, needed, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
 /// The result of a call that makes a change and returns no data.
-type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
+pub(super) type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
 
-fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
+pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
     let Changed { index, objects, .. } = changed;
     convert::response_for_objects(v1::ChangeResponse { index }, objects)
 }
@@ -335,7 +336,7 @@ pub(in crate::api) async fn rotate_secrets(
             guess.into_iter().for_each(GuessCharge::refund);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
             return Ok(convert::response_for_objects(
-                v1::RotateValuesResponse { numbers, index },
+                v1::RotateValuesResponse { numbers, index, untested: Vec::new() },
                 compared,
             ));
         }
@@ -351,7 +352,7 @@ pub(in crate::api) async fn rotate_secrets(
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
-    Ok(convert::response_for_objects(v1::RotateValuesResponse { numbers, index }, objects))
+    Ok(schedules::rotate_response(&manager, numbers, index, objects))
 }
 
 /// Returns whether a value or a merge patch would change the current version.
@@ -534,6 +535,22 @@ serve! {
         request: Request<v1::RemoveValueRequest>,
     ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
         trash::purge(self, request).await
+    }
+
+    async fn schedule(&self, request: Request<v1::ScheduleSecretRequest>) -> ChangeResult {
+        schedules::set(self, request).await
+    }
+
+    async fn unschedule(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {
+        schedules::change(self, RotationChange::Remove, request).await
+    }
+
+    async fn start_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {
+        schedules::change(self, RotationChange::Start, request).await
+    }
+
+    async fn cancel_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {
+        schedules::change(self, RotationChange::Cancel, request).await
     }
 
     async fn plan_transfer(

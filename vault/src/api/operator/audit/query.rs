@@ -286,6 +286,13 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
         "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
         "open" => vec![OPEN_CALL],
         "purge" => vec![0, Call::SecretsPurge.number()],
+        "rotation" => vec![
+            0,
+            Call::SecretsSchedule.number(),
+            Call::SecretsUnschedule.number(),
+            Call::SecretsStartRound.number(),
+            Call::SecretsCancelRound.number(),
+        ],
         "audit" | "canary" => vec![0],
         _ => CALLS
             .iter()

@@ -1,0 +1,149 @@
+//! `secret rotate` for a secret that has a schedule: starts a round, waits for it, or cancels it.
+
+use std::time::Duration;
+
+use coffer_core::secret::Class;
+use coffer_core::secret::rotation::Schedule;
+use coffer_core::words::quoted;
+use coffer_proto::v1::{self, RotationStatus};
+use tokio::time::{Instant, sleep};
+
+use super::wait::{self, CHECK_FIRST, CHECK_MAX, Goal, PROGRESS_DELAY};
+use super::{VersionedError, rotate};
+use crate::args::RotateArgs;
+use crate::client::{CallError, Client, RejectionKind};
+use crate::commands::each;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::out;
+use crate::progress::ProgressLine;
+
+/// An error from starting a round or waiting for it. Each variant starts with the secret's name.
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error(
+        "{0} has a rotation schedule, so --generate starts a round and cannot be combined with {1}; to change the schedule, see 'coffer secret update --help'"
+    )]
+    Conflict(String, &'static str),
+    #[error("{0}: the round was canceled while this command waited")]
+    Canceled(String),
+    #[error("{0}: the round failed: {1}")]
+    Failed(String, String),
+    #[error(
+        "{0}: timed out, but the round continues ({1}); to abandon it, run: coffer secret rotate --cancel {name}", name = quoted(.0)
+    )]
+    Timeout(String, String),
+}
+
+pub(super) async fn cancel(host: &Host, class: Class, names: &[String]) -> Result<(), Failure> {
+    if !class.is_secret() {
+        return Err(VersionedError::ScheduledConfig.into());
+    }
+    let client = Client::connect(host).await?;
+    each::print_done(names, async |name| client.cancel_round(name).await).await
+}
+
+/// Handles `--generate` if a named secret has a schedule, and returns whether one does. Storing a
+/// password directly would give programs one that their server has never seen.
+pub(super) async fn start_if_scheduled(
+    client: &Client,
+    args: &RotateArgs,
+) -> Result<bool, Failure> {
+    for name in &args.typed {
+        let found = client.inspect_secret(Class::Secret, name).await?;
+        let Some(before) = &found.rotation else { continue };
+        if let Some(flag) = conflict(args, before) {
+            return Err(RoundError::Conflict(name.clone(), flag).into());
+        }
+        client.start_round(&found.id).await?;
+        if args.wait {
+            let (start, timeout) = (Instant::now(), Duration::from_nanos(args.timeout));
+            let version = wait_for_round(client, name, before, timeout).await?;
+            out::text(rotate::line(name, version))?;
+            let goal = Goal { canary: false, holders: true };
+            let left = timeout.saturating_sub(start.elapsed());
+            wait::until(client, Class::Secret, &[(name, 0)], goal, left).await?;
+        } else {
+            out::line(format_args!(
+                "{name}: a round is in progress; follow it with: coffer secret inspect --pretty {}",
+                quoted(name)
+            ))?;
+        }
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+/// Returns the first argument that a round would have to ignore.
+fn conflict(args: &RotateArgs, status: &RotationStatus) -> Option<&'static str> {
+    // A bare `--generate` has the default length.
+    let lengths = [Some(Schedule::every(0).length), usize::try_from(status.length).ok()];
+    let conflicts = [
+        (args.typed.len() > 1, "other secrets"),
+        (!lengths.contains(&args.content.generate), "a length"),
+        (args.content.field.is_some(), "--field"),
+        (!args.activate, "--activate=false"),
+        (args.canary.is_some(), "--canary"),
+        (!args.label.is_empty(), "--label"),
+        (args.if_version.is_some(), "--if-version"),
+    ];
+    conflicts.into_iter().find_map(|(is_passed, flag)| is_passed.then_some(flag))
+}
+
+/// Waits until another round has succeeded, and returns the current version.
+async fn wait_for_round(
+    client: &Client,
+    name: &str,
+    before: &RotationStatus,
+    timeout: Duration,
+) -> Result<u32, Failure> {
+    let (start, mut display, mut pause) = (Instant::now(), ProgressLine::on_stderr(), CHECK_FIRST);
+    loop {
+        let text = match client.inspect_secret(Class::Secret, name).await {
+            Ok(v1::Value { rotation: Some(status), current, .. })
+                if status.rounds > before.rounds =>
+            {
+                return Ok(current);
+            }
+            Ok(v1::Value { rotation: Some(status), .. }) => progress(name, before, &status)?,
+            Ok(_) => return Err(RoundError::Canceled(name.to_owned()).into()),
+            // A round survives a leader change.
+            Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
+                "waiting for the managers".to_owned()
+            }
+            Err(error) => {
+                return Err(Failure::from(error).with_note("The round's progress is unknown."));
+            }
+        };
+        if start.elapsed() >= timeout {
+            return Err(RoundError::Timeout(name.to_owned(), text).into());
+        }
+        if start.elapsed() >= PROGRESS_DELAY {
+            display.show(&format!("{name}: {text}")).ok();
+        }
+        sleep(pause).await;
+        pause = CHECK_MAX.min(pause * 5 / 4);
+    }
+}
+
+/// Describes a round that has not succeeded yet.
+fn progress(
+    name: &str,
+    before: &RotationStatus,
+    status: &RotationStatus,
+) -> Result<String, RoundError> {
+    let trouble = out::printable(&status.trouble);
+    // A retry keeps the earlier failure until it succeeds.
+    let earlier_failures = if status.step == before.step { before.failures } else { 0 };
+    match status.step.as_str() {
+        "idle" => Err(RoundError::Canceled(name.to_owned())),
+        step if step == "halted" || status.failures > earlier_failures => {
+            Err(RoundError::Failed(name.to_owned(), trouble))
+        }
+        _ if !trouble.is_empty() && status.failures == 0 => Ok(trouble),
+        "waiting" => Ok("waiting until nothing uses an older version".to_owned()),
+        "canary" => Ok("watching the canary".to_owned()),
+        _ if status.job.is_empty() => Ok("delivering the new version as 'standby'".to_owned()),
+        _ => Ok(format!("job {} is setting and testing the new version", status.job)),
+    }
+}

@@ -1,0 +1,153 @@
+//! Sets rotation schedules, and formats them for `secret ls` and `secret inspect`.
+
+use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
+use coffer_core::secret::fields::{self, FieldName};
+use coffer_core::secret::rotation::{PASSWORD_FIELD, RoundStep, Schedule, USERNAME_FIELD, Users};
+use coffer_core::time::lifetime;
+use coffer_core::words::quoted;
+use coffer_proto::v1::{self, RotationStatus};
+use serde_json::{Value, json};
+
+use super::VersionedError;
+use crate::args::CreateArgs;
+use crate::args::schedule::ScheduleArgs;
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::plaintext::Plaintext;
+use crate::{human, out};
+
+/// The schedule of a secret that is about to be created.
+pub(super) struct NewSchedule {
+    request: v1::ScheduleSecretRequest,
+    /// The user to store with the first password, unless the value is already an object.
+    pub first_user: Option<String>,
+}
+
+impl NewSchedule {
+    /// Checks the flags as the daemon will, so that a mistake leaves no secret behind.
+    pub(super) fn parse(class: Class, args: &CreateArgs) -> Result<Option<Self>, Failure> {
+        let (flags, content) = (&args.schedule, &args.content);
+        if flags.is_empty() {
+            return Ok(None);
+        }
+        if !class.is_secret() {
+            return Err(VersionedError::ScheduledConfig.into());
+        }
+        if content.field.as_ref().is_some_and(|field| field.as_str() != PASSWORD_FIELD) {
+            return Err(VersionedError::ScheduledField.into());
+        }
+        let defaults = Schedule::every(flags.every.ok_or(VersionedError::NoInterval)?);
+        let [job, users] =
+            [&flags.job, &flags.users].map(|text| text.as_deref().filter(|text| !text.is_empty()));
+        let schedule = Schedule {
+            job: job.map(ServiceName::parse).transpose()?,
+            users: users.map(Users::parse).transpose()?,
+            length: flags.length.or(content.generate).unwrap_or(defaults.length),
+            timeout_secs: flags.timeout.unwrap_or(defaults.timeout_secs),
+            ..defaults
+        };
+        let Schedule { users, length, .. } = schedule.checked()?;
+        let request = v1::ScheduleSecretRequest {
+            length: u32::try_from(length).ok(),
+            ..request(args.name.as_deref().unwrap_or_default(), flags)
+        };
+        let first_user = users.filter(|_| !content.json).map(|users| users.after(b"").to_owned());
+        Ok(Some(Self { request, first_user }))
+    }
+
+    /// Sets the schedule, once the secret exists.
+    pub(super) async fn set(self, client: &Client) -> Result<(), Failure> {
+        let note = format!(
+            "The secret was created, but its schedule was not. To set it, pass the --rotate flags to: coffer secret update {}",
+            quoted(&self.request.reference)
+        );
+        let result = client.schedule_secret(self.request).await;
+        result.map_err(|error| Failure::from(error).with_note(note))
+    }
+}
+
+pub(super) fn request(reference: &str, flags: &ScheduleArgs) -> v1::ScheduleSecretRequest {
+    v1::ScheduleSecretRequest {
+        reference: reference.to_owned(),
+        every_secs: flags.every,
+        job: flags.job.clone(),
+        users: flags.users.clone(),
+        canary: flags.canary.map(u32::from),
+        length: flags.length.map(|length| u32::try_from(length).unwrap_or(u32::MAX)),
+        timeout_secs: flags.timeout,
+    }
+}
+
+/// Replaces each password with an object that holds it and the user's name.
+pub(super) fn add_user(values: &mut [(String, Plaintext)], user: &str) -> Result<(), Failure> {
+    let object = |field, text: &str| {
+        FieldName::parse(field).map(|field| fields::patch_of(Some((&field, text)), &[]))
+    };
+    for (_, value) in values {
+        let password = str::from_utf8(value.expose()).map_err(|_| VersionedError::BinaryField)?;
+        let password = object(PASSWORD_FIELD, password)?;
+        *value = fields::merge(&object(USERNAME_FIELD, user)?, &password)?.into();
+    }
+    Ok(())
+}
+
+/// Formats the last and the next rotation.
+pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
+    let last = match status.last_at {
+        0 => "never".to_owned(),
+        at => human::age(now, at),
+    };
+    let next = match status.next_at.saturating_sub(now) {
+        _ if status.is_paused => "paused".to_owned(),
+        _ if status.step != RoundStep::Idle.word() => status.step.clone(),
+        ..=0 => "due".to_owned(),
+        left => format!("in {}", human::duration(left).to_lowercase()),
+    };
+    [last, next + if status.trouble.is_empty() { "" } else { " (needs attention)" }]
+}
+
+pub(super) fn json(status: &RotationStatus) -> Value {
+    let time = |at| (at != 0).then(|| human::rfc3339(at));
+    json!({
+        "Every": lifetime(status.every_secs),
+        "Job": status.job,
+        "Users": status.users,
+        "Canary": status.canary,
+        "Length": status.length,
+        "Timeout": lifetime(status.timeout_secs),
+        "Author": status.author,
+        "Paused": status.is_paused,
+        "Step": status.step,
+        "Rounds": status.rounds,
+        "LastAt": time(status.last_at),
+        "NextAt": time(status.next_at),
+        "Failures": status.failures,
+        "RetryAt": time(status.retry_at),
+        "Trouble": status.trouble,
+    })
+}
+
+pub(super) fn pretty(status: &RotationStatus) -> String {
+    let time = |at, none: &str| if at == 0 { none.to_owned() } else { human::to_the_second(at) };
+    let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
+    let timeout = if status.job.is_empty() { String::new() } else { lifetime(status.timeout_secs) };
+    let rows = [
+        ("Every:", lifetime(status.every_secs)),
+        ("Job:", status.job.clone()),
+        ("Job timeout:", timeout),
+        ("Users:", status.users.clone()),
+        ("Canary tasks:", count(status.canary)),
+        ("Length:", count(status.length)),
+        ("Author:", status.author.clone()),
+        ("Last rotation:", time(status.last_at, "never")),
+        ("Next rotation:", time(if status.is_paused { 0 } else { status.next_at }, "paused")),
+        ("Step:", status.step.clone()),
+        ("Failed attempts:", count(status.failures)),
+        ("Next attempt:", time(status.retry_at, "")),
+        ("Trouble:", status.trouble.clone()),
+    ];
+    let rows = rows.iter().filter(|(_, text)| !text.is_empty());
+    let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));
+    lines.fold("Rotation:\n".to_owned(), |all, line| all + &line)
+}

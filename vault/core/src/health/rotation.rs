@@ -1,0 +1,39 @@
+//! Warnings about rotation schedules that are stuck or have failed.
+
+use super::{Warning, warning};
+use crate::name::SecretName;
+use crate::secret::canary::Failure;
+use crate::state::State;
+use crate::words::quoted;
+
+/// The maximum number of schedules that get a warning of their own.
+const SCHEDULES_SHOWN: usize = 10;
+
+impl State {
+    /// Returns each secret whose schedule is stuck or has failed, with the reason.
+    pub fn rotation_troubles(&self) -> Vec<(SecretName, Failure)> {
+        let troubled = self.scheduled().filter_map(|secret| {
+            let trouble = secret.rotation()?.trouble.clone()?;
+            Some((secret.name.clone(), trouble))
+        });
+        troubled.collect()
+    }
+}
+
+/// Adds the rotation warnings. None is urgent, because the current values still work.
+pub(super) fn warn(troubles: &[(SecretName, Failure)], all: &mut Vec<Warning>) {
+    for (name, Failure { reason, .. }) in troubles.iter().take(SCHEDULES_SHOWN) {
+        all.push(warning(
+            false,
+            format!("the scheduled rotation of {name} needs attention: {reason}"),
+            format!("see its progress: coffer secret inspect --pretty {}", quoted(name.as_str())),
+        ));
+    }
+    if troubles.len() > SCHEDULES_SHOWN {
+        all.push(warning(
+            false,
+            format!("more scheduled rotations need attention, {} in total", troubles.len()),
+            "see the NEXT ROTATION column of: coffer secret ls",
+        ));
+    }
+}

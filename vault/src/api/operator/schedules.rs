@@ -1,0 +1,104 @@
+//! The calls of the `Secrets` service that change rotation schedules, and a schedule's description.
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::id::ObjectId;
+use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
+use coffer_core::secret::rotation::{Rotation, RotationChange, Schedule, Users};
+use coffer_manager::Manager;
+use coffer_proto::v1;
+use tonic::{Request, Response};
+
+use super::secrets::{ChangeResult, change_response};
+use crate::api::convert::{self, HIDDEN, nanos, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+pub(super) async fn set(
+    daemon: &Daemon,
+    request: Request<v1::ScheduleSecretRequest>,
+) -> ChangeResult {
+    let context = request_context(&request, &[])?;
+    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let request = request.into_inner();
+    let secret = rights.find_value(&view.state, Class::Secret, &request.reference).or_status()?;
+    let before = secret.rotation().map(|rotation| rotation.schedule.clone());
+    let change = RotationChange::Set(parse_schedule(before, &request)?);
+    Ok(change_response(manager.change_rotation(context, &secret.id.to_string(), change).await?))
+}
+
+/// Applies the settings in a request to the existing schedule, or to the defaults.
+fn parse_schedule(
+    before: Option<Schedule>,
+    request: &v1::ScheduleSecretRequest,
+) -> Result<Schedule, RequestError> {
+    let base = before.or_else(|| request.every_secs.map(Schedule::every));
+    let mut schedule = base.ok_or(RequestError::NoInterval)?;
+    schedule.every_secs = request.every_secs.unwrap_or(schedule.every_secs);
+    schedule.timeout_secs = request.timeout_secs.unwrap_or(schedule.timeout_secs);
+    if let Some(job) = &request.job {
+        schedule.job = (!job.is_empty()).then(|| ServiceName::parse(job)).transpose()?;
+    }
+    if let Some(users) = &request.users {
+        schedule.users = (!users.is_empty()).then(|| Users::parse(users)).transpose()?;
+    }
+    if let Some(canary) = request.canary {
+        schedule.canary = u8::try_from(canary).unwrap_or(u8::MAX);
+    }
+    if let Some(length) = request.length {
+        schedule.length = usize::try_from(length).unwrap_or(usize::MAX);
+    }
+    Ok(schedule.checked()?)
+}
+
+pub(super) async fn change(
+    daemon: &Daemon,
+    change: RotationChange,
+    request: Request<v1::ScheduledSecretRequest>,
+) -> ChangeResult {
+    let (context, reference) = (request_context(&request, &[])?, request.into_inner().reference);
+    Ok(change_response(daemon.manager()?.change_rotation(context, &reference, change).await?))
+}
+
+/// Builds the response to a manual rotation, which names the secrets whose job it bypassed.
+pub(super) fn rotate_response(
+    manager: &Manager,
+    numbers: Vec<u32>,
+    index: u64,
+    objects: Vec<ObjectId>,
+) -> Response<v1::RotateValuesResponse> {
+    let untested = manager.consensus().with_state(|state| {
+        let secrets = objects.iter().filter_map(|id| state.secrets().get(*id));
+        secrets
+            .filter(|secret| secret.rotation().is_some_and(|one| one.schedule.job.is_some()))
+            .map(|secret| secret.name.to_string())
+            .collect()
+    });
+    convert::response_for_objects(v1::RotateValuesResponse { numbers, index, untested }, objects)
+}
+
+/// Describes a schedule, without revealing services that the caller may not see.
+pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::RotationStatus {
+    let schedule = &rotation.schedule;
+    let job = schedule.job.as_ref().map(ServiceName::as_str);
+    let job = job.map(|job| if rights.may(Verb::See, Kind::Service, job) { job } else { HIDDEN });
+    let trouble = rotation.trouble.as_ref().map(|trouble| rights.reason_of(trouble));
+    v1::RotationStatus {
+        every_secs: schedule.every_secs,
+        job: job.unwrap_or_default().to_owned(),
+        users: schedule.users.as_ref().map(Users::to_string).unwrap_or_default(),
+        canary: schedule.canary.into(),
+        length: u32::try_from(schedule.length).unwrap_or(u32::MAX),
+        timeout_secs: schedule.timeout_secs,
+        author: rotation.author.as_ref().map_or_else(|| "root".to_owned(), ToString::to_string),
+        is_paused: rotation.is_paused,
+        step: rotation.step.word().to_owned(),
+        rounds: rotation.rounds,
+        last_at: rotation.last_at.map_or(0, nanos),
+        next_at: nanos(rotation.next_at),
+        failures: rotation.failures,
+        retry_at: rotation.retry_at.map_or(0, nanos),
+        trouble: trouble.unwrap_or_default().to_owned(),
+    }
+}

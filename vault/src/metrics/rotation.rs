@@ -1,0 +1,46 @@
+//! Metrics for rotation schedules. They are totals, so they name no secret and their number is
+//! fixed.
+
+use coffer_core::secret::rotation::{Rotation, RoundStep};
+use coffer_core::time::Timestamp;
+
+use super::cluster_health::ClusterHealth;
+use super::page::{count, of};
+use super::text::{MetricsWriter, number};
+
+const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
+
+pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let all: Vec<_> = health.view.state.scheduled().filter_map(|one| one.rotation()).collect();
+    let family = of("coffer_rotation_schedules", "Secrets that have a rotation schedule.");
+    text.gauge(family, count(all.len()));
+
+    let troubled = |wanted| count(all.iter().filter(|one| reason(one) == Some(wanted)).count());
+    let counts = REASONS.map(|reason| ([("reason", reason)], troubled(reason)));
+    text.gauges(
+        of("coffer_rotation_schedules_troubled", "Schedules that are stuck or have failed."),
+        &counts.each_ref().map(|(labels, count)| (&labels[..], *count)),
+    );
+
+    let last_at = all.iter().filter_map(|one| one.last_at).max();
+    text.gauge(
+        of("coffer_rotation_last_success_timestamp_seconds", "When the latest round succeeded."),
+        number(last_at.map_or(0, Timestamp::secs)),
+    );
+    let overdue = all.iter().map(|one| health.facts.now_secs.saturating_sub(one.next_at.secs()));
+    text.gauge(
+        of("coffer_rotation_overdue_seconds", "Time since the oldest unfinished round was due."),
+        number(overdue.max().unwrap_or(0)),
+    );
+}
+
+/// Classifies a schedule's trouble as one of `REASONS`.
+fn reason(rotation: &Rotation) -> Option<&'static str> {
+    rotation.trouble.as_ref().map(|_| match rotation.step {
+        _ if rotation.is_paused => "paused",
+        RoundStep::Idle => "setup",
+        RoundStep::Canary { .. } | RoundStep::Halted { .. } => "canary",
+        RoundStep::Waiting | RoundStep::Testing { .. } if rotation.failures > 0 => "failed",
+        RoundStep::Waiting | RoundStep::Testing { .. } => "blocked",
+    })
+}
