@@ -124,6 +124,13 @@ groups:
         annotations:
           summary: "{{ $value }} scheduled backups failed in a row"
           description: "Run coffer status to see which manager failed and why, then check its backup directory."
+      - alert: CofferRotationStuck
+        expr: coffer_rotation_schedules_troubled > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} scheduled rotations need attention ({{ $labels.reason }})"
+          description: "Run coffer status to see which secrets are affected, and why. They keep their current values."
       - alert: CofferRenewalsFail
         expr: coffer_workload_renewals_failing > 0
         for: 5m
