@@ -41,6 +41,7 @@ const BUDGET: &str = "single_manager_warns_about_memory_and_key_rotation";
 const ALONE: &str = "single_manager_warns_about_backups_and_root_expiry";
 const SLOW: &str = "lagging_manager_is_reported_by_all_managers";
 const STOLEN: &str = "forged_certificate_raises_an_alarm";
+const SCHEDULES: &str = "troubled_schedules_are_reported_and_counted";
 const DEAD_WORKER: &str = "dead_worker_and_its_secret_holders_are_reported";
 const SERVICES: &str = "crashing_and_underreplicated_services_are_reported";
 
@@ -153,6 +154,8 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("tasks of these services keep failing", &[], SERVICES),
     other("these services have had too few running tasks", &[], SERVICES),
+    other("the scheduled rotation of {name} needs attention", &["CofferRotationStuck"], SCHEDULES),
+    other("more scheduled rotations need attention", &["CofferRotationStuck"], SCHEDULES),
     other("these workers are down", &[], DEAD_WORKER),
     other("old versions are still in use", &[], DEAD_WORKER),
     other(

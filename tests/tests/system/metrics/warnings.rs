@@ -9,6 +9,7 @@ mod doctor;
 mod forced;
 mod losses;
 mod membership;
+mod rotation;
 mod services;
 mod slow;
 mod small_clusters;
