@@ -49,7 +49,12 @@ fn is_healthy(status: &StatusResponse) -> bool {
 /// disconnected worker, whose warnings are generated here.
 pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     let urgent = |text: &str, hint: &str| {
-        vec![Warning { text: text.to_owned(), hint: hint.to_owned(), urgent: true }]
+        vec![Warning {
+            text: text.to_owned(),
+            hint: hint.to_owned(),
+            urgent: true,
+            id: String::new(),
+        }]
     };
     if status.locked {
         return urgent(
@@ -474,7 +479,8 @@ mod tests {
     #[test]
     fn warnings_are_shown_with_hints() {
         let (text, hint) = ("it burns".to_owned(), "put it out".to_owned());
-        let text = screen(&status(vec![Warning { text, hint, urgent: true }]), 0);
+        let text =
+            screen(&status(vec![Warning { text, hint, urgent: true, id: String::new() }]), 0);
         assert!(text.ends_with("\n!! it burns\n   put it out\n"), "{text}");
         assert!(!text.contains("Healthy"), "{text}");
     }

@@ -281,6 +281,7 @@ impl Swarm for FakeService {
     async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let initialized = self.state().initialized;
         let warning = v1::Warning {
+            id: String::new(),
             text: "there is no leader".to_owned(),
             hint: "start managers".to_owned(),
             urgent: true,

@@ -4,6 +4,7 @@ mod certificates;
 mod delivery;
 mod raft;
 mod rotation;
+mod topic;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,8 @@ use crate::secret::canary::Failure;
 use crate::state::{CertificateTroubles, DeliveryTroubles};
 use crate::time::Timestamp;
 use crate::time::approximate;
+
+pub use topic::Topic;
 
 /// The prefix of the missing-leader warning. The CLI matches on this text.
 pub const NO_LEADER: &str = "there is no leader";
@@ -168,6 +171,7 @@ pub struct Warning {
     pub hint: String,
     /// Whether the cluster counts as unhealthy, because something is broken or about to break.
     pub is_urgent: bool,
+    pub topic: Topic,
 }
 
 /// Returns all warnings, urgent ones first. If all managers can reach each other, they all return
@@ -208,8 +212,13 @@ pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     all
 }
 
-fn warning(is_urgent: bool, text: impl Into<String>, hint: impl Into<String>) -> Warning {
-    Warning { text: text.into(), hint: hint.into(), is_urgent }
+fn warning(
+    is_urgent: bool,
+    text: impl Into<String>,
+    hint: impl Into<String>,
+    topic: Topic,
+) -> Warning {
+    Warning { text: text.into(), hint: hint.into(), is_urgent, topic }
 }
 
 fn resources(facts: &Facts, all: &mut Vec<Warning>) {
@@ -219,6 +228,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the disk of manager {name} is not responding"),
             format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
+            Topic::on("disk-stalled", name),
         ));
     }
     if facts.disk_free < facts.disk_reserve {
@@ -229,6 +239,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 facts.disk_free >> 20
             ),
             "free up space on the state directory's file system; changes resume automatically",
+            Topic::on("disk-full", name),
         ));
     }
     let used = facts.memory_used;
@@ -240,6 +251,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
+            Topic::of("memory-full"),
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         all.push(warning(
@@ -250,6 +262,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
+            Topic::of("memory-low"),
         ));
     }
 }
@@ -260,6 +273,7 @@ fn forged(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
             "run coffer swarm ca --rotate --compromised, then investigate how the key leaked",
+            Topic::of("root-key-leaked"),
         ));
     }
 }
@@ -270,6 +284,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "the disk of a former manager still holds the CA's key",
             "run coffer swarm ca --rotate to replace that key",
+            Topic::of("root-key-exposed"),
         ));
     }
     if facts.is_api_root_known_to_former {
@@ -277,6 +292,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "anyone with a former manager's disk can impersonate a manager to users who log in",
             "run coffer access login-line --rotate, then send everyone the line it prints",
+            Topic::of("api-key-exposed"),
         ));
     }
     for manager in &facts.managers {
@@ -291,6 +307,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
                     format!("the certificate of manager {name} expires in {}", approximate(left))
                 },
                 format!("check the cofferd log on {name}"),
+                Topic::on("certificate-expiry", name),
             ));
         }
     }
@@ -304,6 +321,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
                 format!("the root certificate expires in {}", approximate(left))
             },
             "rotate the root CA: coffer swarm ca --rotate",
+            Topic::of("root-expiry"),
         ));
     }
 }
@@ -320,6 +338,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             "coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /path",
+            Topic::of("no-backups"),
         ));
     }
     if let Some(late) = facts.backups.late_secs(now) {
@@ -327,6 +346,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the next backup is {} minutes late", late.div_euclid(60)),
             "check the last failure in coffer status; in the meantime, run: coffer backup save",
+            Topic::of("backup-late"),
         ));
     }
     if let Some(failed) = &facts.backups.failed {
@@ -335,6 +355,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
             format!("check the backup directory on {host}; the backup is retried automatically"),
+            Topic::of("backup-failed"),
         ));
     }
 }
@@ -352,7 +373,15 @@ fn audit(facts: &Facts, all: &mut Vec<Warning>) {
                 "unless you did this, treat the machine as compromised; to see the other managers' copies, run: coffer audit --since 7d"
             }
         };
-        all.push(warning(false, format!("the audit log '{log}' of manager {name} {loss}"), hint));
+        all.push(warning(
+            false,
+            format!("the audit log '{log}' of manager {name} {loss}"),
+            hint,
+            Topic::listing(
+                "audit-loss",
+                [format!("{log} on {name} at {}", finding.at.to_second())],
+            ),
+        ));
     }
 }
 
@@ -364,6 +393,7 @@ fn audit_sinks(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             format!("the audit {sink} of manager {name} is incomplete: {trouble}"),
             format!("check --audit-{sink} on {name}; it automatically catches up on any records that are still retained"),
+            Topic::on("audit-sink", &format!("{sink}/{name}")),
         ));
     }
 }
@@ -374,6 +404,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
             false,
             format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer swarm update --api-addr IP:PORT",
+            Topic::on("api-address", name),
         ));
     }
     if let Some(problem) = &facts.pair_problem {
@@ -381,6 +412,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
             false,
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
             "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer swarm api",
+            Topic::on("api-certificate", name),
         ));
     }
     if let Some(trouble) = &facts.trouble {
@@ -390,6 +422,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
                 "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {trouble}"
             ),
             "fix the files; they are reloaded automatically",
+            Topic::on("tls-files", name),
         ));
     }
     let shown: Vec<&str> =
@@ -404,6 +437,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
             false,
             format!("manager {name} accepts client certificates without an extended key usage: {shown}{more}"),
             "reissue them with extendedKeyUsage=clientAuth (docs/how-to/docker.md); until then, a server certificate from the same CA could also be used",
+            Topic::on("client-key-usage", name),
         ));
     }
 }
@@ -418,6 +452,7 @@ fn engines(facts: &Facts, all: &mut Vec<Warning>) {
         true,
         format!("the Docker Engine is not responding on {named}: no containers can start there"),
         format!("check dockerd on {named}; containers will start there again once it responds"),
+        Topic::listing("engines-down", names),
     ));
 }
 
@@ -430,6 +465,7 @@ fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
             false,
             format!("tasks of these services keep failing: {named}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
+            Topic::listing("services-failing", &troubles.crashing),
         ));
     }
     if let Some(first) = troubles.short.first() {
@@ -438,6 +474,7 @@ fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
             false,
             format!("these services have had too few running tasks for over a minute: {named}"),
             format!("see what they are waiting for: coffer service ps {first}"),
+            Topic::listing("services-short", &troubles.short),
         ));
     }
 }
@@ -471,6 +508,7 @@ fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
         false,
         format!("certificates in secrets or configs expire soon or have expired: {named}"),
         "renew them, then store the new ones: coffer secret rotate NAME FILE",
+        Topic::listing("stored-certificates", late.iter().map(|(_, object)| object)),
     ));
 }
 
@@ -501,6 +539,7 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
                 format!("the clock of manager {name} is {by} s {way} the others'")
             },
             "synchronize the clock with NTP; run coffer doctor on that machine to check it",
+            Topic::of("clock-skew"),
         ));
     }
 }

@@ -1,6 +1,6 @@
 //! Warnings about workload certificates and their CA.
 
-use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Warning, first_of, warning};
+use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, first_of, warning};
 use crate::state::CertificateTroubles;
 use crate::time::approximate;
 
@@ -12,6 +12,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             format!("certificates of these services are not being renewed or reloaded: {named}"),
             format!("see why, and when they expire: coffer cert ps {first}"),
+            Topic::listing("certificates-failing", &troubles.failing),
         ));
     }
     if !troubles.unloaded.is_empty() {
@@ -20,6 +21,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             format!("these services or volumes may still be using an expiring or revoked certificate: {named}"),
             "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
+            Topic::listing("certificates-not-loaded", &troubles.unloaded),
         ));
     }
     if !troubles.overdue.is_empty() {
@@ -29,6 +31,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             format!("certificates for these names expire soon and have not been renewed: {named}"),
             "find their holders with coffer cert ls; then renew them, or revoke those that are no longer needed",
+            Topic::listing("certificates-overdue", &names),
         ));
     }
     if let Some(left) = troubles.ca_left_secs {
@@ -41,6 +44,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             format!("the signing CA for workloads {when}"),
             "install a new one with coffer cert ca import, or run: coffer cert ca rotate --root",
+            Topic::of("workload-ca-expiry"),
         ));
     }
     if troubles.is_ca_known_to_former {
@@ -48,6 +52,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             "anyone with a former manager's disk can sign certificates for workloads",
             "complete a rotation (coffer cert ca rotate --root), or import a new CA and have the old one revoked",
+            Topic::of("workload-ca-exposed"),
         ));
     }
     if troubles.is_rotation_stalled {
@@ -55,6 +60,7 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             false,
             "a new root for workloads has been waiting for over a day",
             "see what it is waiting for: coffer cert ca",
+            Topic::of("workload-ca-stalled"),
         ));
     }
 }

@@ -1,7 +1,7 @@
 //! Warnings about workers that are down, rotated values that have not reached their tasks, and
 //! tasks that are slow to stop.
 
-use super::{Warning, first_of, warning};
+use super::{Topic, Warning, first_of, warning};
 use crate::secret::Class;
 use crate::state::DeliveryTroubles;
 use crate::words::quoted;
@@ -18,6 +18,7 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             false,
             format!("these workers are down and cannot receive rotations: {named}"),
             "start cofferd on those nodes; if a node is gone for good, run: coffer node rm NODE",
+            Topic::listing("workers-down", &troubles.down_workers),
         ));
     }
     if let Some((class, first)) = troubles.lagging.first() {
@@ -25,6 +26,7 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             false,
             format!("old versions are still in use: {}", objects(&troubles.lagging)),
             format!("see what still uses them, and why: coffer {class} versions {}", quoted(first)),
+            Topic::listing("old-versions", names(&troubles.lagging)),
         ));
     }
     if let Some((class, first)) = troubles.failed_canaries.first() {
@@ -32,6 +34,7 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             false,
             format!("the last canary failed: {}", objects(&troubles.failed_canaries)),
             format!("see why: coffer {class} inspect --pretty {}; then rotate again, or destroy that version", quoted(first)),
+            Topic::listing("canaries-failed", names(&troubles.failed_canaries)),
         ));
     }
     if let Some(first) = troubles.slow_to_stop.first() {
@@ -44,6 +47,7 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             format!(
                 "wait for their stop grace period, or kill them now: coffer service kill {first}"
             ),
+            Topic::listing("tasks-not-stopping", &troubles.slow_to_stop),
         ));
     }
     if let Some(first) = troubles.failed_restarts.first() {
@@ -54,11 +58,15 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             format!(
                 "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
             ),
+            Topic::listing("restarts-paused", &troubles.failed_restarts),
         ));
     }
 }
 
 fn objects(all: &[(Class, String)]) -> String {
-    let names: Vec<String> = all.iter().map(|(class, name)| format!("{class} {name}")).collect();
-    first_of(&names, NAMES_SHOWN)
+    first_of(&names(all), NAMES_SHOWN)
+}
+
+fn names(all: &[(Class, String)]) -> Vec<String> {
+    all.iter().map(|(class, name)| format!("{class} {name}")).collect()
 }

@@ -1,6 +1,6 @@
 //! Warnings about the leader, the managers and their roles.
 
-use super::{Facts, NO_LEADER, Warning, warning};
+use super::{Facts, NO_LEADER, Topic, Warning, warning};
 use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::node::membership::{MembershipView, Obstacle};
 use crate::node::peer_set::Exclusion;
@@ -11,6 +11,7 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the managers at {one} and {other} each report that the other was removed, so this one ignores both"),
             "someone is using a removed manager's disk. Stop or block the machine that you removed, then restart cofferd here",
+            Topic::on("managers-disagree", &facts.hostname),
         ));
     }
     match &facts.exclusion {
@@ -18,22 +19,26 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("there are two clusters with this ID: a manager at {addr} continued without this one"),
             "keep one cluster; on each manager of the other, run coffer swarm leave --force, then join again",
+            Topic::of("two-clusters"),
         )),
         Some(Exclusion::Superseded(addr)) => all.push(warning(
             true,
             format!("the other managers continued without this one: {addr} now belongs to a newer cluster"),
             "run coffer swarm leave --force on this node, then rejoin with the command that coffer swarm join-token manager prints on the new cluster",
+            Topic::on("manager-superseded", &facts.hostname),
         )),
         None if facts.has_leader && facts.has_failed_read => all.push(warning(
             true,
             "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
             "use another manager or --stale; if this persists, check this manager's disk and network",
+            Topic::on("reads-failing", &facts.hostname),
         )),
         Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
         Some(Exclusion::Removed(addr)) => all.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
             "confirm this with coffer node ls on a working manager; then run coffer swarm leave --force on this node, and join again",
+            Topic::on("manager-removed", &facts.hostname),
         )),
         None => all.push(warning(
             true,
@@ -45,6 +50,7 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
                 "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer swarm init --force-new-cluster",
                 unlock_hint(facts, "each manager that restarted")
             ),
+            Topic::on("no-leader", &facts.hostname),
         )),
     }
 }
@@ -73,6 +79,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
                     "{}check cofferd on {name}; if it is gone for good: coffer node demote {id}, then coffer node rm {id}",
                     unlock_hint(facts, name)
                 ),
+                Topic::on("manager-unreachable", name),
             ));
         } else if manager
             .matched
@@ -83,6 +90,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
                 false,
                 format!("manager {name} is {behind} entries behind"),
                 format!("wait for it to catch up; if this persists, check the disk and network on {name}"),
+                Topic::on("manager-behind", name),
             ));
         }
     }
@@ -91,6 +99,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "two managers are no safer than one: if either is lost, the cluster cannot accept changes",
             "add a third manager: coffer swarm join-token manager",
+            Topic::of("two-managers"),
         ));
     }
     if facts.is_rotating {
@@ -98,6 +107,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "values are being re-encrypted under a new data key",
             "no action is needed",
+            Topic::of("re-encrypting"),
         ));
     }
 }
@@ -114,6 +124,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
                 false,
                 format!("the {change} of {name} has not finished: {obstacle}"),
                 format!("it will continue automatically; to cancel it: coffer node {undo} {id}"),
+                Topic::on("role-change", name),
             ));
         }
         if let Some(obstacle @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
@@ -121,6 +132,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
                 false,
                 format!("manager {name} still uses its old peer key: {obstacle}"),
                 "until the key is replaced, an old copy of its disk can impersonate that manager",
+                Topic::on("old-peer-key", name),
             ));
         }
         if membership_view.has_missed_removal(record) {
@@ -128,6 +140,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
                 false,
                 format!("manager {name} has not seen the removal of another manager yet"),
                 format!("start {name} while the other managers are running, or demote it"),
+                Topic::on("removal-unseen", name),
             ));
         }
     }
@@ -149,6 +162,7 @@ pub(super) fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "a new unlock key is pending: the command that created it did not finish",
             "run coffer swarm unlock-key, which shows the key and activates it, and store the key",
+            Topic::of("unlock-key-pending"),
         ));
     }
 }

@@ -1,6 +1,6 @@
 //! Warnings about rotation schedules that are stuck or have failed.
 
-use super::{Warning, warning};
+use super::{Topic, Warning, warning};
 use crate::name::SecretName;
 use crate::secret::canary::Failure;
 use crate::state::State;
@@ -27,6 +27,7 @@ pub(super) fn warn(troubles: &[(SecretName, Failure)], all: &mut Vec<Warning>) {
             false,
             format!("the scheduled rotation of {name} needs attention: {reason}"),
             format!("see its progress: coffer secret inspect --pretty {}", quoted(name.as_str())),
+            Topic::listing("rotations-stuck", [name]),
         ));
     }
     if troubles.len() > SCHEDULES_SHOWN {
@@ -34,6 +35,7 @@ pub(super) fn warn(troubles: &[(SecretName, Failure)], all: &mut Vec<Warning>) {
             false,
             format!("more scheduled rotations need attention, {} in total", troubles.len()),
             "see the NEXT ROTATION column of: coffer secret ls",
+            Topic::listing("rotations-stuck", troubles.iter().map(|(name, _)| name)),
         ));
     }
 }

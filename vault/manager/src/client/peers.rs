@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use coffer_core::health::Warning;
+use coffer_core::health::{Topic, Warning};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{
@@ -235,6 +235,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         text: line(&one.text),
         hint: line(&one.hint),
         is_urgent: one.urgent,
+        topic: Topic::of(&line(&one.id)),
     });
     Ok(Report {
         term: answer.term,

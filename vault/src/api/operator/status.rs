@@ -36,6 +36,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
         text: "the managers did not confirm in time that they have a majority".to_owned(),
         hint: "run coffer status on a manager; this node's tasks keep running".to_owned(),
         urgent: true,
+        id: "no-majority".to_owned(),
     };
     let through = worker.seen().through;
     v1::StatusResponse {
@@ -53,7 +54,7 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
 
 /// Converts a warning to its API message.
 pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
-    v1::Warning { text: one.text, hint: one.hint, urgent: one.is_urgent }
+    v1::Warning { text: one.text, hint: one.hint, urgent: one.is_urgent, id: one.topic.id }
 }
 
 /// Returns the cluster status as seen from a serving manager.

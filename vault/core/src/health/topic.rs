@@ -1,0 +1,29 @@
+//! The identities of warnings, which stay the same while the numbers in their texts change.
+
+use std::fmt::Display;
+
+/// The identity of a warning, and the objects that it is about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Topic {
+    /// `KIND` or `KIND/MANAGER`. The webhook reports warnings with the same ID as one.
+    pub id: String,
+    /// All affected objects, including those that the text leaves out.
+    pub names: Vec<String>,
+}
+
+impl Topic {
+    /// Identifies a warning about the whole cluster.
+    pub fn of(kind: &str) -> Self {
+        Self { id: kind.to_owned(), names: Vec::new() }
+    }
+
+    /// Identifies a warning about one manager.
+    pub fn on(kind: &str, manager: &str) -> Self {
+        Self::of(&format!("{kind}/{manager}"))
+    }
+
+    /// Identifies a warning that lists objects.
+    pub fn listing(kind: &str, names: impl IntoIterator<Item = impl Display>) -> Self {
+        Self { names: names.into_iter().map(|name| name.to_string()).collect(), ..Self::of(kind) }
+    }
+}
