@@ -20,6 +20,7 @@ const FILES: &[&str] = &[
     "coffer/v1/rotation.proto",
     "coffer/v1/spec.proto",
     "coffer/v1/stored.proto",
+    "coffer/v1/webhook.proto",
     "coffer/v1/workload.proto",
     "docker/swarmkit/v1/ca.proto",
     "docker/swarmkit/v1/dispatcher.proto",

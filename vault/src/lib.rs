@@ -8,3 +8,4 @@ pub mod node;
 #[cfg(debug_assertions)]
 mod planted;
 pub mod start;
+mod webhook;

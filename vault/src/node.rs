@@ -373,6 +373,7 @@ impl Daemon {
         tokio::spawn(node_sessions::maintain_sessions(Arc::clone(&manager)));
         tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
+        tokio::spawn(crate::webhook::notify(Arc::clone(&manager)));
         let (place, silent_since) =
             (self.manager_description(addr), self.engine_silent_since.clone());
         tokio::spawn(manager_address::announce(Arc::clone(&manager), place, silent_since));

@@ -13,6 +13,8 @@ pub mod root;
 pub mod settings;
 pub mod stamp;
 
+use std::sync::Arc;
+
 use coffer_pki::rotation::Generation;
 use coffer_pki::url::HttpsUrl;
 
@@ -24,6 +26,7 @@ use crate::feature::Level;
 use crate::id::{ClusterId, ObjectId};
 use crate::keys::seal::{Kind, SealContext, Sealed, SealedAt};
 use crate::secret::Meta;
+use crate::webhook::Webhook;
 
 /// The cluster-wide record. It is the first object that is stored when a cluster is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +58,7 @@ pub struct Cluster {
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
     pub settings: Settings,
+    pub webhook: Option<Arc<Webhook>>,
 }
 
 /// A sealed unlock key and its version, which is unique within the cluster.
@@ -136,6 +140,7 @@ impl Cluster {
             Kind::PendingUnlockKey => self.pending_unlock_key.as_ref().map(|one| &one.key),
             Kind::AuditKey => self.audit.key.as_ref(),
             Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
+            Kind::Webhook => self.webhook.as_ref().map(|one| &one.endpoint),
             Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }
@@ -149,6 +154,7 @@ impl Cluster {
             Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|one| &mut one.key),
             Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
+            Kind::Webhook => self.webhook.as_mut().map(|one| &mut Arc::make_mut(one).endpoint),
             Kind::SecretValue | Kind::ConfigValue | Kind::WorkloadKey => None,
         }
     }

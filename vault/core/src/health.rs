@@ -5,6 +5,7 @@ mod delivery;
 mod raft;
 mod rotation;
 mod topic;
+mod webhook;
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,10 @@ use crate::secret::canary::Failure;
 use crate::state::{CertificateTroubles, DeliveryTroubles};
 use crate::time::Timestamp;
 use crate::time::approximate;
+use crate::webhook::DeliveryStatus;
 
 pub use topic::Topic;
+pub(crate) use webhook::leaderless_warnings;
 
 /// The prefix of the missing-leader warning. The CLI matches on this text.
 pub const NO_LEADER: &str = "there is no leader";
@@ -119,6 +122,7 @@ pub struct Facts {
     pub is_api_root_known_to_former: bool,
     /// The backup schedule and the results of the latest backups.
     pub backups: Backups,
+    pub webhook: DeliveryStatus,
     /// The hostnames of nodes whose Docker Engine is not responding.
     pub silent_engines: Vec<String>,
     pub api: ApiFacts,
@@ -185,6 +189,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
+    webhook::warn(facts, &mut all);
     audit(facts, &mut all);
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);

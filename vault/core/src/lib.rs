@@ -36,5 +36,6 @@ pub mod state;
 pub mod template;
 pub mod time;
 pub mod token_bucket;
+pub mod webhook;
 pub mod words;
 pub mod workload;

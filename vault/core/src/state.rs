@@ -79,6 +79,7 @@ mod tokens;
 mod transfer;
 mod trash;
 mod volumes;
+mod webhook;
 mod workload;
 
 pub use acme::{AcmePlan, AcmeSender};

@@ -125,7 +125,7 @@ fn pause_of(next: Next) -> Option<Duration> {
 }
 
 /// Waits until consensus stops.
-async fn consensus_stopped(leads: &mut watch::Receiver<bool>) {
+pub async fn consensus_stopped(leads: &mut watch::Receiver<bool>) {
     while leads.changed().await.is_ok() {}
 }
 

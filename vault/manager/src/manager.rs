@@ -34,6 +34,7 @@ mod services;
 pub mod stored_certificates;
 mod tokens;
 mod turns;
+pub mod webhook;
 pub(crate) mod workload;
 
 use std::io;

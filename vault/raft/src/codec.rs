@@ -20,6 +20,7 @@ mod service;
 mod settings;
 mod token;
 mod trash;
+mod webhook;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};

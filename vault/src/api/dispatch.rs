@@ -11,7 +11,7 @@ use coffer_proto::v1::{
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
     events_server, kv_server, mounts_server, nodes_server, policy_server, public_server,
     requests_server, roots_server, secrets_server, services_server, sessions_server, swarm_server,
-    tokens_server,
+    tokens_server, webhook_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -70,6 +70,7 @@ impl Service<Request<Body>> for Dispatch {
             backup_server::SERVICE_NAME => answer!(backup_server::BackupServer),
             audit_server::SERVICE_NAME => answer!(audit_server::AuditServer),
             access_server::SERVICE_NAME => answer!(access_server::AccessServer),
+            webhook_server::SERVICE_NAME => answer!(webhook_server::WebhookServer),
             _ => {
                 let unknown = errors::no_such_call();
                 Box::pin(async move { Ok(unknown.into_http()) })

@@ -32,3 +32,4 @@ mod tokens;
 mod transfer;
 mod trash;
 mod trust;
+mod webhook;

@@ -128,6 +128,7 @@ impl ClusterHealth {
                 .unwrap_or_default(),
             audit_sinks: manager.audit().sinks(),
             backups: state.cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default(),
+            webhook: state.webhook().map(|one| one.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),

@@ -54,6 +54,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         audit(&mut text, &health);
         warning_gauges(&mut text, &health);
         controllers(&mut text, &manager);
+        webhook(&mut text, &health);
     }
     text.finish()
 }
@@ -190,6 +191,18 @@ fn controllers(text: &mut MetricsWriter, manager: &Manager) {
         succeeded.map(|(labels, at)| (&labels[..], number(at.secs()))).collect();
     let family = "Time of the controller's last successful run.";
     text.gauges(of("coffer_controller_success_timestamp_seconds", family), &succeeded);
+}
+
+fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let status = &health.facts.webhook;
+    let family = of("coffer_webhook_failing", "Whether deliveries to the webhook keep failing.");
+    text.gauge(family, bool_value(status.failure.is_some()));
+    let family = of("coffer_webhook_queued_events", "Events that wait for delivery.");
+    text.gauge(family, count(health.view.state.webhook().map_or(0, |one| one.queue.len())));
+    let family = of("coffer_webhook_delivered_total", "Notifications that the webhook accepted.");
+    text.counter(family, status.delivered);
+    let family = of("coffer_webhook_dropped_total", "Notifications that were dropped.");
+    text.counter(family, status.dropped);
 }
 
 fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {

@@ -153,6 +153,7 @@ fn cluster() -> Action {
         lock_version: 0,
         pending_unlock_key: None,
         api_root: None,
+        webhook: None,
         audit: coffer_core::audit::Heads::default(),
         settings: coffer_core::cluster::settings::Settings::default(),
         roots: coffer_core::cluster::root::Roots::default(),

@@ -68,6 +68,7 @@ const WORKLOAD_CA: CallRule = CallRule::Admin("the workload CA can sign any name
 const SETTINGS: CallRule =
     CallRule::Admin("autolock and the other settings apply to the whole swarm");
 const UNLOCK_KEY: CallRule = CallRule::Admin("the unlock key decrypts the managers' disks");
+const WEBHOOK: CallRule = CallRule::Admin("the webhook receives the warnings of the whole cluster");
 const OTHER_CLUSTER: CallRule =
     CallRule::Root("joining lets the other cluster's root user run anything on this machine");
 
@@ -219,6 +220,10 @@ calls! {
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
     ServicesKill = 68, "/coffer.v1.Services/Kill", CallRule::Admin("it overrides the service's stop grace period");
+    WebhookSet = 620, "/coffer.v1.Webhook/Set", WEBHOOK;
+    WebhookInspect = 621, "/coffer.v1.Webhook/Inspect", WEBHOOK;
+    WebhookTest = 622, "/coffer.v1.Webhook/Test", WEBHOOK;
+    WebhookRemove = 623, "/coffer.v1.Webhook/Remove", WEBHOOK;
     EventsWatch = 80, "/coffer.v1.Events/Watch", CallRule::Right(See, Secret);
     AuditQuery = 90, "/coffer.v1.Audit/Query", CallRule::Right(Read, Audit);
     AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Right(Read, Audit);
@@ -395,6 +400,10 @@ mod tests {
             Call::CertAuthorityRequest,
             Call::CertAuthorityImport,
             Call::ServicesKill,
+            Call::WebhookSet,
+            Call::WebhookInspect,
+            Call::WebhookTest,
+            Call::WebhookRemove,
         ];
         assert_eq!(of(|who| matches!(who, CallRule::Admin(_))), admins);
     }

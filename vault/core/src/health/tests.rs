@@ -44,6 +44,7 @@ fn healthy() -> Facts {
         is_root_known_to_former: false,
         is_api_root_known_to_former: false,
         backups: Backups::default(),
+        webhook: DeliveryStatus::default(),
         silent_engines: vec![],
         api: ApiFacts::default(),
         audit_findings: Vec::new(),

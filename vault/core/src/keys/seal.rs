@@ -104,11 +104,12 @@ pub enum Kind {
     AuditKey,
     PendingUnlockKey,
     WorkloadKey,
+    Webhook,
 }
 
 impl Kind {
     /// The kinds of values that are stored in the cluster record.
-    pub const OWN: [Self; 7] = [
+    pub const OWN: [Self; 8] = [
         Self::RootKey,
         Self::WorkerToken,
         Self::ManagerToken,
@@ -116,6 +117,7 @@ impl Kind {
         Self::ApiRootKey,
         Self::AuditKey,
         Self::PendingUnlockKey,
+        Self::Webhook,
     ];
 
     /// Returns the kind used for a secret's or config's values.
@@ -139,6 +141,7 @@ impl Kind {
             Self::AuditKey => 8,
             Self::PendingUnlockKey => 9,
             Self::WorkloadKey => 10,
+            Self::Webhook => 11,
         }
     }
 }
@@ -435,8 +438,9 @@ mod tests {
             ApiRootKey,
             AuditKey,
             PendingUnlockKey,
+            Kind::Webhook,
         ];
-        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         let own = all.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
         assert!(own.eq(Kind::OWN));
     }

@@ -21,7 +21,9 @@ impl State {
             Action::Cert(action) => self.act_on_cert(stamp, action),
             Action::Acme(action) => self.act_on_acme(stamp, action),
             Action::Audit(step) => self.audit_step(step),
-            Action::Access(step) => self.change_access(&step),
+            Action::Access(step) => {
+                self.change_access(&step).inspect(|_| self.notify_access_request(&step))
+            }
         }
     }
 
@@ -114,6 +116,7 @@ impl State {
             ClusterAction::Configure(change) => self.configure(stamp, change),
             ClusterAction::Root(step) => self.root_step(stamp, step),
             ClusterAction::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
+            ClusterAction::Webhook(change) => self.change_webhook(stamp, change),
         }
     }
 }

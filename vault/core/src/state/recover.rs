@@ -27,6 +27,7 @@ impl State {
         self.nodes = Members::default();
         self.volume_reports = VolumeReports::default();
         self.workload_mut().holdings.clear();
+        self.reset_webhook();
         self.nodes.insert(Node { meta, ..node });
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());

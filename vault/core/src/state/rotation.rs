@@ -58,6 +58,7 @@ impl State {
         stamp.audited = Some((author.unwrap_or_default(), format!("rotation {detail}")));
         // Progress is not a change of the secret: it must not fail a conditional update.
         let mut secret = Versioned::clone(self.secrets.get(id)?);
+        self.notify_rotation_failure(&secret, &rotation);
         secret.set_rotation(Some(rotation));
         self.secrets.insert(secret);
         Ok(Outcome::Done)

@@ -87,6 +87,7 @@ pub(crate) fn create_cluster() -> Action {
         backups: crate::cluster::backups::Backups::default(),
         roots: crate::cluster::root::Roots::default(),
         api_root: None,
+        webhook: None,
         audit: crate::audit::Heads::default(),
         settings: crate::cluster::settings::Settings::default(),
     };

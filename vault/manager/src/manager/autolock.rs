@@ -188,12 +188,22 @@ impl Manager {
         key: &UnlockKey,
         action: impl Fn(Sealed) -> Action,
     ) -> Result<(), CallError> {
+        self.act_with_sealed(context, kind, &Plaintext::new(key.expose().to_vec()), action).await
+    }
+
+    /// Seals a value of the cluster record and proposes it, again if the data key has changed.
+    pub(super) async fn act_with_sealed(
+        &self,
+        context: RequestContext,
+        kind: Kind,
+        value: &Plaintext,
+        action: impl Fn(Sealed) -> Action,
+    ) -> Result<(), CallError> {
         let seal_context = Cluster::seal_context(self.membership().cluster, kind);
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
-            let value = Plaintext::new(key.expose().to_vec());
             let (ring, view) = (self.keys.ring(), self.consensus.view());
             let data_key = ring.in_use(view.state.key_in_use());
-            let sealed = seal(data_key, &seal_context, entropy::random(), &value);
+            let sealed = seal(data_key, &seal_context, entropy::random(), value);
             match self.act_for(context.clone(), action(sealed)).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other.map(drop),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use coffer_http::{Body, HttpError};
 use coffer_os::simulation::Wire;
 use coffer_pki::url::HttpsUrl;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, Response};
 use rustls::ClientConfig;
@@ -44,23 +45,39 @@ pub(super) async fn send_request(
     json: Option<String>,
     bytes_max: usize,
 ) -> Result<Response<Body>, HttpsError> {
-    let stream = dial(addrs).await.map_err(HttpsError::Reach)?;
-    let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
-    let shaking = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
-    let stream = shaking.await.map_err(HttpsError::Tls)?;
-    let request = match json {
+    let (head, body) = start_request(url, addrs, Some(tls), &[], json).await?.into_parts();
+    Ok(Response::from_parts(head, coffer_http::read(body, bytes_max).await?))
+}
+
+/// Like `send_request`, but leaves the response's body unread. Without `tls`, it uses plain HTTP.
+pub(super) async fn start_request(
+    url: &HttpsUrl,
+    addrs: &[SocketAddr],
+    tls: Option<Arc<ClientConfig>>,
+    headers: &[(&str, String)],
+    json: Option<String>,
+) -> Result<Response<Incoming>, HttpsError> {
+    let mut request = match json {
         Some(_) => Request::post(url.target()).header(CONTENT_TYPE, "application/json"),
         None => Request::get(url.target()),
     };
+    for (name, value) in headers {
+        request = request.header(*name, value);
+    }
     let request = request
         .header(HOST, url.authority())
         .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
         .body(json.unwrap_or_default())?;
-    let (head, body) = coffer_http::send(stream, request).await?.into_parts();
-    if !head.status.is_success() {
-        return Err(HttpsError::Status(head.status.as_u16()));
-    }
-    Ok(Response::from_parts(head, coffer_http::read(body, bytes_max).await?))
+    let stream = dial(addrs).await.map_err(HttpsError::Reach)?;
+    let response = if let Some(tls) = tls {
+        let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
+        let shaking = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
+        coffer_http::send(shaking.await.map_err(HttpsError::Tls)?, request).await?
+    } else {
+        coffer_http::send(stream, request).await?
+    };
+    let status = response.status();
+    if status.is_success() { Ok(response) } else { Err(HttpsError::Status(status.as_u16())) }
 }
 
 async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {

@@ -194,6 +194,7 @@ impl Root {
             backups: Backups::default(),
             roots: Roots::default(),
             api_root: None,
+            webhook: None,
             audit: coffer_core::audit::Heads::default(),
             settings: Settings::default(),
         };

@@ -31,7 +31,7 @@ use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, needed, root, rotation, seat, service, token, trash, workload,
+    level_to, needed, root, rotation, seat, service, token, trash, webhook, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -224,6 +224,7 @@ fn cluster_action_to(action: &ClusterAction) -> Stored {
         ClusterAction::Backup(step) => backup::step_to(step),
         ClusterAction::Root(step) => Stored::Root(root::step_to(step)),
         ClusterAction::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
+        ClusterAction::Webhook(change) => Stored::Webhook(webhook::change_to(change)),
     }
 }
 
@@ -417,6 +418,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::step_from(step)?)),
         Stored::Access(step) => Action::Access(access::step_from(step)?),
+        Stored::Webhook(one) => Action::Cluster(ClusterAction::Webhook(webhook::change_from(one)?)),
         Stored::SetApiRoot(to) => {
             Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(to.root)?, to.replaces))
         }

@@ -32,7 +32,7 @@ use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, needed, root, token, trash, workload,
+    level_to, needed, root, token, trash, webhook, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
@@ -204,6 +204,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
         api_root: cluster.api_root.as_ref().map(access::api_root_to),
         audit: audit::heads_to(&cluster.audit),
         settings: settings_to(&cluster.settings),
+        webhook: cluster.webhook.as_deref().map(webhook::webhook_to),
     }
 }
 
@@ -228,6 +229,7 @@ pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecErr
         api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
         audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
         settings: cluster.settings.map(settings_from).transpose()?.unwrap_or_default(),
+        webhook: cluster.webhook.map(webhook::webhook_from).transpose()?,
     })
 }
 

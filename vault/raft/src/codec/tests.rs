@@ -87,6 +87,7 @@ pub(crate) fn create_cluster() -> CreateCluster {
             lock_version: 0,
             pending_unlock_key: None,
             api_root: None,
+            webhook: None,
             audit: coffer_core::audit::Heads::default(),
             settings: coffer_core::cluster::settings::Settings::default(),
             backups: Backups::default(),

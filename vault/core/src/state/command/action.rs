@@ -21,6 +21,7 @@ use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
 use crate::service::task::TaskState;
 use crate::service::volume::VolumeReport;
+use crate::webhook::WebhookChange;
 use crate::workload::CertAction;
 use crate::{access, audit};
 
@@ -170,6 +171,7 @@ pub enum ClusterAction {
     /// Sets the remote API's root CA if there is none yet, or replaces the current one if the flag
     /// is set.
     SetApiRoot(ApiRoot, bool),
+    Webhook(WebhookChange),
 }
 
 impl Action {

@@ -5,6 +5,7 @@ use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiName
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::seat::{Demotion, SeatChange};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
+use coffer_core::webhook::{self as hook, WebhookChange};
 
 use super::*;
 
@@ -51,6 +52,28 @@ fn backup_schedule_round_trips() {
     };
     let cluster = Cluster { backups, ..create_cluster().cluster };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+}
+
+#[test]
+fn webhook_and_its_changes_round_trip() {
+    let warning = hook::ReportedWarning { text: "text".into(), digest: "digest".into() };
+    let (version, delivered, dropped, failure) = (7, 2, 1, Some("down".to_owned()));
+    let (finished, reported) = (["msg_1".into()].into(), [("id".into(), warning)].into());
+    let progress = hook::Progress { version, finished, reported, delivered, dropped, failure };
+    let hook::Progress { reported, failure, .. } = progress.clone();
+    let message = hook::Message::from_body("{}");
+    let queue = vec![hook::QueuedEvent { source: "secret db".into(), message }];
+    let status = hook::DeliveryStatus { delivered, dropped, dropped_at: Some(asked().at), failure };
+    let whole = hook::Webhook { endpoint: sealed(16), version, queue, reported, status };
+    let mut bytes = webhook::webhook_to(&whole).encode_to_vec();
+    let cluster = Cluster { webhook: Some(whole.into()), ..create_cluster().cluster };
+    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    let record = WebhookChange::Record(progress.into());
+    for change in [WebhookChange::Set(sealed(16)), WebhookChange::Remove, record] {
+        bytes.extend(webhook::change_to(&change).encode_to_vec());
+        assert_eq!(webhook::change_from(webhook::change_to(&change)).unwrap(), change);
+    }
+    assert_golden("webhook", &bytes);
 }
 
 #[test]

@@ -1,0 +1,36 @@
+//! Warnings about notifications that do not reach the webhook.
+
+use super::{Facts, Topic, Warning, raft, warning};
+
+/// How long the warning about dropped notifications lasts.
+const DROPPED_WARN_SECS: u64 = 86_400;
+
+pub(super) fn warn(facts: &Facts, all: &mut Vec<Warning>) {
+    let status = &facts.webhook;
+    if let Some(failure) = &status.failure {
+        all.push(warning(
+            false,
+            format!("the webhook is failing: {failure}"),
+            "notifications are retried automatically; for details, run coffer webhook test on the leader",
+            Topic::of("webhook-failing"),
+        ));
+    }
+    let age_secs = status.dropped_at.map(|at| facts.now_secs.saturating_sub(at.secs()));
+    if age_secs.is_some_and(|age| age < DROPPED_WARN_SECS) {
+        all.push(warning(
+            false,
+            format!("webhook notifications were dropped ({} so far): the queue was full, or the receiver rejected them", status.dropped),
+            "see what you missed: coffer audit --since 24h; this warning ends after a day, or with coffer webhook set",
+            Topic::of("webhook-dropped"),
+        ));
+    }
+}
+
+/// Returns the warning that explains why this manager has no leader, if it has none.
+pub(crate) fn leaderless_warnings(facts: &Facts) -> Vec<Warning> {
+    let mut all = Vec::new();
+    if !facts.has_leader {
+        raft::consensus(facts, &mut all);
+    }
+    all
+}

@@ -1,0 +1,81 @@
+//! Applies changes to the webhook, and queues the events that it reports.
+
+use std::sync::Arc;
+
+use super::{Stamp, State};
+use crate::access::{PolicyChange, RequestChange};
+use crate::id::ClusterId;
+use crate::secret::Versioned;
+use crate::secret::rotation::Rotation;
+use crate::state::command::{Outcome, Refusal};
+use crate::time::Timestamp;
+use crate::webhook::{Message, QueuedEvent, Webhook, WebhookChange};
+
+impl State {
+    pub fn webhook(&self) -> Option<&Arc<Webhook>> {
+        self.cluster.as_ref()?.webhook.as_ref()
+    }
+
+    fn webhook_mut(&mut self) -> Option<(ClusterId, &mut Webhook)> {
+        let cluster = Arc::make_mut(self.cluster.as_mut().filter(|one| one.webhook.is_some())?);
+        Some((cluster.id, Arc::make_mut(cluster.webhook.as_mut()?)))
+    }
+
+    pub(super) fn change_webhook(
+        &mut self,
+        stamp: &Stamp,
+        change: WebhookChange,
+    ) -> Result<Outcome, Refusal> {
+        let webhook = match change {
+            WebhookChange::Set(endpoint) => {
+                self.refuse_old_keys([&endpoint].into_iter())?;
+                let queue = self.webhook().map(|old| old.queue.clone()).unwrap_or_default();
+                Some(Webhook::new(endpoint, stamp.index, queue))
+            }
+            WebhookChange::Remove => None,
+            WebhookChange::Record(progress) => self.webhook().map(|old| {
+                let mut webhook = Webhook::clone(old);
+                webhook.record(*progress, stamp.at);
+                webhook
+            }),
+        };
+        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
+        cluster.webhook = webhook.map(Arc::new);
+        Ok(Outcome::Done)
+    }
+
+    /// Forgets all deliveries after a restore. Otherwise a drill would repeat old events, and report
+    /// that the warnings of the original cluster have ended.
+    pub(super) fn reset_webhook(&mut self) {
+        if let Some((_, webhook)) = self.webhook_mut() {
+            *webhook = Webhook::new(webhook.endpoint.clone(), webhook.version, Vec::new());
+        }
+    }
+
+    /// Queues a message if an applied change has opened an access request.
+    pub(super) fn notify_access_request(&mut self, change: &PolicyChange) {
+        if let PolicyChange::Request(RequestChange::Open(id, wanted)) = change {
+            let message = |cluster, at| Message::access_requested(cluster, at, *id, wanted);
+            self.notify(format!("identity {}", wanted.subject), message);
+        }
+    }
+
+    /// Queues a message if `next` is the first trouble in a step of the secret's rotation.
+    pub(super) fn notify_rotation_failure(&mut self, secret: &Versioned, next: &Rotation) {
+        let phase = |one: &Rotation| (one.trouble.is_some(), one.failures > 0, one.step);
+        if let Some(trouble) = &next.trouble
+            && secret.rotation().map(phase) != Some(phase(next))
+        {
+            let (name, reason) = (secret.name.as_str(), &trouble.reason);
+            let message = |cluster, at| Message::rotation_failed(cluster, at, name, reason);
+            self.notify(format!("secret {name}"), message);
+        }
+    }
+
+    fn notify(&mut self, source: String, message: impl FnOnce(ClusterId, Timestamp) -> Message) {
+        let now = self.clock;
+        if let Some((cluster, webhook)) = self.webhook_mut() {
+            webhook.enqueue(QueuedEvent { source, message: message(cluster, now) }, now);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Decides what a manager sends to the webhook next, and when it retries. All times are seconds on
+//! a monotonic clock.
+
+use super::tracker::{Observation, Tracker};
+use super::{Message, Progress, Webhook};
+use crate::health::{Facts, leaderless_warnings, warnings};
+use crate::id::ClusterId;
+
+/// The longest delay between attempts.
+const RETRY_SECS_MAX: u64 = 60;
+/// The number of consecutive failures after which `coffer status` warns.
+const FAILURES_REPORTED: u32 = 3;
+/// The interval between health checks. It grows by a second for every `NAMES_PER_SEC` names in the
+/// warnings, so that tracking them takes a bounded share of the time.
+const CHECK_SECS: u64 = 2;
+const NAMES_PER_SEC: usize = 5_000;
+
+/// The result of a delivery attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    Delivered,
+    /// The receiver refuses this particular message, so retrying would block all others.
+    Rejected,
+    Failed(String),
+}
+
+/// One manager's unsent messages for one version of the webhook.
+#[derive(Default)]
+pub struct Outbox {
+    version: u64,
+    /// The warning that this manager has no leader, which no leader can send for it.
+    own: Tracker,
+    leadership: Option<Leadership>,
+    failures: u32,
+    retry_secs: u64,
+    check_secs: u64,
+}
+
+/// The part of the outbox that lasts for one term as the leader.
+struct Leadership {
+    term: u64,
+    warnings: Tracker,
+    /// The progress that has not been replicated yet.
+    progress: Progress,
+    /// Whether an event is sent next. Events and warnings take turns.
+    prefers_event: bool,
+}
+
+impl Outbox {
+    /// Discards anything that belongs to another endpoint or term. `term` is set on the leader.
+    pub fn follow(&mut self, webhook: &Webhook, term: Option<u64>) {
+        if self.version != webhook.version {
+            *self = Self { version: webhook.version, ..Self::default() };
+        }
+        self.leadership.take_if(|leadership| Some(leadership.term) != term);
+    }
+
+    /// Returns whether to call [`Self::observe`]. A manager that follows a leader rarely has to.
+    pub fn needs_check(&self, is_following: bool, secs: u64) -> bool {
+        secs >= self.check_secs && (!is_following || self.own.has_open_warnings())
+    }
+
+    /// Prepares messages about the cluster's health. `webhook` must be as recent as `facts`.
+    pub fn observe(
+        &mut self,
+        (cluster, webhook): (ClusterId, &Webhook),
+        facts: &Facts,
+        term: Option<u64>,
+        secs: u64,
+    ) {
+        self.follow(webhook, term);
+        self.check_secs = secs.saturating_add(CHECK_SECS);
+        let now = Observation { cluster, facts, secs };
+        self.own.observe(leaderless_warnings(facts), &now);
+        let Some(term) = term.filter(|_| facts.has_leader) else { return };
+        // Until a read succeeds, a new leader may not know all that its predecessor has sent.
+        if self.leadership.is_none() && facts.has_failed_read {
+            return;
+        }
+        let leadership = self.leadership.get_or_insert_with(|| Leadership {
+            term,
+            warnings: Tracker::resume(&webhook.reported, secs),
+            progress: Progress { failure: webhook.status.failure.clone(), ..Progress::default() },
+            prefers_event: false,
+        });
+        let warnings = warnings(facts);
+        let names: usize = warnings.iter().map(|one| one.topic.names.len()).sum();
+        let pause_secs = u64::try_from(names / NAMES_PER_SEC).unwrap_or_default();
+        self.check_secs = self.check_secs.saturating_add(pause_secs);
+        leadership.warnings.observe(warnings, &now);
+    }
+
+    /// Returns the message to send now, if there is one.
+    pub fn next_message(&self, webhook: &Webhook, secs: u64) -> Option<Message> {
+        let of_leader = self.leadership.as_ref().and_then(|leadership| {
+            let mut events = webhook.queue.iter().map(|event| &event.message);
+            let event = events.find(|one| !leadership.progress.finished.contains(one.id()));
+            let warning = leadership.warnings.next_message();
+            if leadership.prefers_event { event.or(warning) } else { warning.or(event) }
+        });
+        self.own.next_message().or(of_leader).filter(|_| secs >= self.retry_secs).cloned()
+    }
+
+    /// Takes the result of sending a message.
+    pub fn attempted(&mut self, message: &Message, attempt: Attempt, secs: u64) {
+        if let Attempt::Failed(reason) = attempt {
+            return self.failed(reason, secs);
+        }
+        self.failures = 0;
+        let is_own = self.own.finish(message);
+        let Some(leadership) = &mut self.leadership else { return };
+        let (progress, is_warning) =
+            (&mut leadership.progress, is_own || leadership.warnings.finish(message));
+        leadership.prefers_event = is_warning;
+        progress.finished.extend((!is_warning).then(|| message.id().to_owned()));
+        progress.failure = None;
+        let is_delivered = attempt == Attempt::Delivered;
+        let count = if is_delivered { &mut progress.delivered } else { &mut progress.dropped };
+        *count = count.saturating_add(1);
+    }
+
+    fn failed(&mut self, reason: String, secs: u64) {
+        let delay_secs = 2_u64.saturating_pow(self.failures).min(RETRY_SECS_MAX);
+        self.retry_secs = secs.saturating_add(delay_secs);
+        self.failures = self.failures.saturating_add(1);
+        if let Some(leadership) = &mut self.leadership
+            && self.failures >= FAILURES_REPORTED
+        {
+            leadership.progress.failure = Some(reason);
+        }
+    }
+
+    /// Returns the progress that the leader has yet to replicate.
+    pub fn progress(&self, webhook: &Webhook) -> Option<Progress> {
+        let Leadership { warnings, progress, .. } = self.leadership.as_ref()?;
+        let has_sent = progress.delivered > 0 || progress.dropped > 0;
+        (has_sent || progress.failure != webhook.status.failure).then(|| Progress {
+            version: self.version,
+            reported: warnings.reported(),
+            ..progress.clone()
+        })
+    }
+
+    /// Notes that the result of [`Self::progress`] has been applied.
+    pub fn recorded(&mut self) {
+        if let Some(Leadership { progress, .. }) = &mut self.leadership {
+            *progress = Progress { failure: progress.failure.take(), ..Progress::default() };
+        }
+    }
+}

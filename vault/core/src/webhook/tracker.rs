@@ -1,0 +1,230 @@
+//! Compares the active warnings with those that the receiver knows, and reports the difference.
+//!
+//! Each warning has at most one message waiting. The next one covers everything that has changed
+//! since, so no number of affected objects can overflow a queue or crowd out another warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+
+use super::message::{digest, one_line};
+use super::{Message, ReportedWarning};
+use crate::health::{Facts, Warning};
+use crate::id::ClusterId;
+use crate::time::Timestamp;
+use crate::token_bucket::{Rate, TokenBucket};
+
+/// How long a warning must last before it is reported. This outlasts an election.
+const BEGIN_SECS: u64 = 4;
+/// How long a warning, or one of its names, must be absent before that is reported.
+const END_SECS: u64 = 10;
+/// The additional time that a new leader has to detect the problems that the last one reported.
+const TAKEOVER_SECS: u64 = 20;
+/// The limit on messages about one warning, for a warning that keeps coming back or changing.
+const MESSAGE_RATE: Rate = Rate { burst: 6, every_secs: 60 };
+/// The maximum number of names in each list of a message.
+const NAMES_LISTED: usize = 20;
+
+/// The tracked warnings, by ID. Their number is bounded by the kinds of warnings and the managers.
+#[derive(Default)]
+pub(super) struct Tracker(BTreeMap<String, TrackedWarning>);
+
+struct TrackedWarning {
+    active: Option<ActiveWarning>,
+    /// The receiver's knowledge, not counting the pending message.
+    reported: Option<ReportedWarning>,
+    /// The names as of the last message, or `None` if another leader sent it.
+    reported_names: Option<BTreeSet<String>>,
+    pending: Option<PendingMessage>,
+    /// The time at which the warning ends unless it is seen again.
+    ends_secs: u64,
+    messages: TokenBucket,
+}
+
+#[derive(Default)]
+struct ActiveWarning {
+    text: String,
+    hint: String,
+    is_urgent: bool,
+    /// The affected objects, each with the time at which it is removed unless it is seen again.
+    names: BTreeMap<String, u64>,
+    first_seen_secs: u64,
+    last_seen_secs: u64,
+}
+
+struct PendingMessage {
+    message: Message,
+    created_secs: u64,
+    /// The receiver's knowledge once it has the message.
+    result: Option<ReportedWarning>,
+}
+
+/// The circumstances in which a list of warnings was computed.
+pub(super) struct Observation<'a> {
+    pub cluster: ClusterId,
+    pub facts: &'a Facts,
+    /// The time on a monotonic clock.
+    pub secs: u64,
+}
+
+impl Tracker {
+    /// Continues where the previous leader stopped.
+    pub(super) fn resume(reported: &BTreeMap<String, ReportedWarning>, secs: u64) -> Self {
+        let tracked = |reported: &ReportedWarning| TrackedWarning {
+            reported: Some(reported.clone()),
+            ends_secs: secs.saturating_add(TAKEOVER_SECS + END_SECS),
+            ..TrackedWarning::new(secs)
+        };
+        Self(reported.iter().map(|(id, one)| (id.clone(), tracked(one))).collect())
+    }
+
+    /// Takes the active warnings, urgent ones first, and prepares the messages that are due.
+    pub(super) fn observe(&mut self, warnings: Vec<Warning>, now: &Observation<'_>) {
+        // In reverse, so that the first of several warnings with one ID provides the text.
+        for warning in warnings.into_iter().rev() {
+            let entry = self.0.entry(warning.topic.id.clone());
+            entry.or_insert_with(|| TrackedWarning::new(now.secs)).see(warning, now.secs);
+        }
+        self.0.retain(|id, tracked| {
+            // A manager that does not respond cannot say whether it still has a problem.
+            let mut silent = now.facts.managers.iter().filter(|one| one.has_missed_call);
+            if silent.any(|one| id.ends_with(&format!("/{}", one.hostname))) {
+                tracked.ends_secs = now.secs.saturating_add(END_SECS);
+            }
+            tracked.advance(id, now);
+            tracked.is_open() || !tracked.messages.is_full(now.secs)
+        });
+    }
+
+    /// Returns whether any warning is active, or has an end that is still to be reported.
+    pub(super) fn has_open_warnings(&self) -> bool {
+        self.0.values().any(TrackedWarning::is_open)
+    }
+
+    /// Returns the oldest pending message.
+    pub(super) fn next_message(&self) -> Option<&Message> {
+        let pending = self.0.values().filter_map(|one| one.pending.as_ref());
+        pending.min_by_key(|one| one.created_secs).map(|one| &one.message)
+    }
+
+    /// Marks a message as sent, and returns whether it was pending here.
+    pub(super) fn finish(&mut self, message: &Message) -> bool {
+        for tracked in self.0.values_mut() {
+            if let Some(sent) = tracked.pending.take_if(|one| one.message == *message) {
+                tracked.reported = sent.result;
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(super) fn reported(&self) -> BTreeMap<String, ReportedWarning> {
+        self.0.iter().filter_map(|(id, one)| Some((id.clone(), one.reported.clone()?))).collect()
+    }
+}
+
+impl TrackedWarning {
+    fn new(secs: u64) -> Self {
+        let (active, reported, reported_names, pending) = Default::default();
+        let messages = TokenBucket::new(MESSAGE_RATE, secs);
+        Self { active, reported, reported_names, pending, ends_secs: secs, messages }
+    }
+
+    fn is_open(&self) -> bool {
+        self.active.is_some() || self.reported.is_some() || self.pending.is_some()
+    }
+
+    fn see(&mut self, warning: Warning, secs: u64) {
+        self.ends_secs = secs.saturating_add(END_SECS);
+        let new = ActiveWarning { first_seen_secs: secs, ..ActiveWarning::default() };
+        let active = self.active.get_or_insert(new);
+        (active.text, active.hint) = (one_line(&warning.text), one_line(&warning.hint));
+        (active.is_urgent, active.last_seen_secs) = (warning.is_urgent, secs);
+        active.names.extend(warning.topic.names.into_iter().map(|name| (name, self.ends_secs)));
+    }
+
+    fn advance(&mut self, id: &str, now: &Observation<'_>) {
+        let has_ended = now.secs >= self.ends_secs;
+        self.active.take_if(|_| has_ended);
+        if let Some(active) = &mut self.active {
+            active.names.retain(|_, ends_secs| active.last_seen_secs < *ends_secs);
+        }
+        if self.pending.is_none() && self.messages.has_tokens(now.secs) {
+            self.pending = if has_ended { self.ending(id, now) } else { self.update(id, now) };
+            self.messages.take(usize::from(self.pending.is_some()));
+        }
+    }
+
+    fn ending(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
+        self.reported_names = None;
+        let (text, manager) = (&self.reported.as_ref()?.text, &now.facts.hostname);
+        let data = json!({ "warning": id, "message": text, "manager": manager });
+        let text = format!("Resolved: {text}");
+        let message = Message::new(now.cluster, now.time(), "warning.ended", &text, &data);
+        Some(PendingMessage { message, created_secs: now.secs, result: None })
+    }
+
+    /// Returns a message if the warning is new, or if its names or urgency have changed.
+    fn update(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
+        let ActiveWarning { text, hint, is_urgent, names, first_seen_secs, last_seen_secs } =
+            self.active.as_ref()?;
+        let level = if *is_urgent { "Urgent" } else { "Warning" };
+        let digest = digest(names.keys().map(String::as_str).chain([level]));
+        let kind = match &self.reported {
+            Some(reported) if reported.digest == digest => {
+                self.reported_names.get_or_insert_with(|| names.keys().cloned().collect());
+                return None;
+            }
+            _ if last_seen_secs.saturating_sub(*first_seen_secs) < BEGIN_SECS => return None,
+            Some(_) => "warning.changed",
+            None => "warning.began",
+        };
+        let before = self.reported_names.take();
+        let has_baseline = before.is_some();
+        let before = before.unwrap_or_default();
+        let after = self.reported_names.insert(names.keys().cloned().collect());
+        let (added, removed) =
+            (sample(after.difference(&before)), sample(before.difference(after)));
+        let mut lines = vec![format!("{level}: {text}")];
+        for (label, names) in [("Now includes", &added), ("No longer includes", &removed)] {
+            let is_shown = has_baseline && !names.is_empty();
+            lines.extend(is_shown.then(|| one_line(&format!("{label}: {}", names.join(", ")))));
+        }
+        let manager = &now.facts.hostname;
+        lines.extend([format!("Hint: {hint}"), format!("Reported by {manager}")]);
+        let data = json!({
+            "warning": id,
+            "message": text,
+            "hint": hint,
+            "urgent": is_urgent,
+            "added": added,
+            "removed": removed,
+            "count": names.len(),
+            "manager": manager,
+        });
+        Some(PendingMessage {
+            message: Message::new(now.cluster, now.time(), kind, &lines.join("\n"), &data),
+            created_secs: now.secs,
+            result: Some(ReportedWarning { text: text.clone(), digest }),
+        })
+    }
+}
+
+impl Observation<'_> {
+    fn time(&self) -> Timestamp {
+        Timestamp::from_nanos(self.facts.now_secs.saturating_mul(1_000_000_000))
+    }
+}
+
+/// Chooses which of the sorted names to list. It prefers those that start a new prefix, so that one
+/// tenant's many names do not hide another tenant's.
+fn sample<'a>(sorted: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
+    let (mut ranked, mut previous) = (Vec::new(), "");
+    for name in sorted {
+        let shared = name.bytes().zip(previous.bytes()).take_while(|(one, other)| one == other);
+        ranked.push((shared.count(), name.as_str()));
+        previous = name;
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().take(NAMES_LISTED).map(|(_, name)| name).collect()
+}
