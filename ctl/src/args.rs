@@ -30,6 +30,7 @@ pub(crate) mod transfer;
 mod unsupported;
 mod value;
 mod volume;
+pub(crate) mod webhook;
 mod word;
 mod words;
 
@@ -144,6 +145,9 @@ pub(crate) enum Command {
     /// Save, verify and restore encrypted backups
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Send warnings and access requests to a webhook
+    #[command(subcommand)]
+    Webhook(webhook::WebhookCommand),
     /// Show cluster health and how to fix any problems
     #[command(
         after_help = "Exits with 0 if the cluster is healthy, and with 2 otherwise.\n\nExample:\n  coffer status"

@@ -25,6 +25,7 @@ mod tokens;
 mod trash;
 mod trust;
 mod waiting;
+mod webhook;
 mod workload;
 
 use std::collections::BTreeMap;

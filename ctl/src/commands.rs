@@ -34,6 +34,7 @@ mod token;
 mod version;
 pub(crate) mod versioned;
 mod volume;
+mod webhook;
 
 use coffer_core::secret::Class;
 use coffer_core::state::Transfer;
@@ -88,6 +89,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
             backup::run(&choice.socket()?, command).await
         }
         Command::Backup(command) => backup::run(&host()?, command).await,
+        Command::Webhook(command) => Box::pin(webhook::run(&host()?, command)).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
         Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
         Command::Completion { shell } => completion::script(shell),

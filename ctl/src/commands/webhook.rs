@@ -1,0 +1,85 @@
+//! `coffer webhook`: the receiver of the cluster's notifications.
+
+use std::io::{self, IsTerminal as _};
+use std::path::Path;
+
+use coffer_core::webhook::CA_BYTES_MAX;
+use coffer_proto::v1::SetWebhookRequest;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use crate::args::webhook::{SetWebhookArgs, WebhookCommand};
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::inspect::InspectFormat;
+use crate::{human, out, plaintext, prompt};
+
+pub(super) async fn run(host: &Host, command: WebhookCommand) -> Result<(), Failure> {
+    match command {
+        WebhookCommand::Set(args) => set(host, args).await,
+        WebhookCommand::Inspect { format } => inspect(host, format.as_deref()).await,
+        WebhookCommand::Test => {
+            Client::connect(host).await?.test_webhook().await?;
+            Ok(out::line("The receiver accepted the test message.")?)
+        }
+        WebhookCommand::Rm => {
+            Client::connect(host).await?.remove_webhook().await?;
+            Ok(out::line("The cluster now has no webhook.")?)
+        }
+    }
+}
+
+async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
+    let key = args.key_file.map(|path| read(&path, "--key-file")).transpose()?;
+    let ca = args.ca.map(|path| read(&path, "--ca")).transpose()?.unwrap_or_default();
+    let url = match args.url_file {
+        Some(path) if !path.to_string_lossy().contains("://") => read(&path, "the URL's file")?,
+        None if io::stdin().is_terminal() => trimmed(&prompt::ask_once("Webhook URL: ")?),
+        _ => {
+            return Err(Failure::new(
+                "pass a file that contains the URL, or - for standard input. The URL itself is not accepted as an argument, because other users could see it",
+            ));
+        }
+    };
+    let client = Client::connect(host).await?;
+    let response = client.set_webhook(SetWebhookRequest { url, key, ca }).await?;
+    out::line("The webhook is set. To try it, run: coffer webhook test")?;
+    if let Some(key) = response.generated_key.map(Zeroizing::new) {
+        out::line(format_args!(
+            "\nA receiver that verifies signatures needs this key. It is shown only once:\n\n    {}",
+            key.as_str()
+        ))?;
+    }
+    Ok(())
+}
+
+/// Reads a file. Errors leave out its path, which may be a credential that was passed by mistake.
+fn read(path: &Path, what: &str) -> Result<String, Failure> {
+    let bytes = plaintext::read_file(path, CA_BYTES_MAX + 1).map_err(|error| {
+        Failure::new(format_args!("cannot read {what}: {}", human::os_error(&error)))
+    })?;
+    if bytes.trim_ascii().is_empty() || bytes.len() > CA_BYTES_MAX {
+        return Err(Failure::new(format_args!("{what} must contain 1 to {CA_BYTES_MAX} bytes")));
+    }
+    Ok(trimmed(&bytes))
+}
+
+fn trimmed(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.trim_ascii()).into_owned()
+}
+
+async fn inspect(host: &Host, format: Option<&str>) -> Result<(), Failure> {
+    let format = InspectFormat::parse(format)?;
+    let webhook = Client::connect(host).await?.webhook().await?;
+    let object = json!({
+        "Origin": webhook.origin,
+        "PrivateCA": webhook.has_ca,
+        "Queued": webhook.queued,
+        "Delivered": webhook.delivered,
+        "Dropped": webhook.dropped,
+        "Failure": webhook.failure,
+        "Warnings": webhook.warnings,
+    });
+    Ok(out::text(format.render(vec![object])?)?)
+}
