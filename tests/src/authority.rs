@@ -106,7 +106,7 @@ impl Authority {
     }
 }
 
-fn config(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> ServerConfig {
+pub(crate) fn config(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> ServerConfig {
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
     ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])

@@ -26,6 +26,7 @@ pub mod processes;
 pub mod programs;
 pub mod proxy;
 pub mod reader;
+pub mod receiver;
 pub mod registry;
 pub mod run;
 pub mod scratch;

@@ -52,6 +52,9 @@ fn launcher(name: &str) -> Option<(&str, String)> {
             (name, format!("exec sh -ec '{OVERLAY}' {}", quoted(&UnlockTools::fetch()?.image)))
         }
         "hvac" => ("python3", python_with(&python("hvac", &HVAC)?)?),
+        "standardwebhooks" => {
+            ("python3", python_with(&python(name, &["standardwebhooks==1.0.0"])?)?)
+        }
         "ansible" => {
             let python = python_with(&python("ansible", &["ansible-core~=2.19.5", HVAC[0]])?)?;
             let part = "ansible_collections/community/hashi_vault/";

@@ -35,6 +35,7 @@ const WORKLOAD_CA: &str = "workload_ca_renews_itself_and_warns_of_expiry";
 const LOSSES: &str = "lost_managers_are_reported_by_all_survivors";
 const FORCED: &str = "managers_left_behind_warn_and_refuse_forced_recovery";
 const WAITING: &str = "changes_blocked_by_an_offline_manager_are_reported";
+const WEBHOOK: &str = "failing_webhook_and_dropped_notifications_are_reported";
 const DISKS: &str = "disk_problems_are_reported_by_all_managers";
 const PAIR: &str = "two_managers_warn_about_their_count_and_clock_skew";
 const BUDGET: &str = "single_manager_warns_about_memory_and_key_rotation";
@@ -127,6 +128,8 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("a new unlock key is pending", &[], "disks_stay_unlocked_until_the_key_is_printed"),
     other("no backups are scheduled", &[], ALONE),
+    other("the webhook is failing", &["CofferWebhookFails"], WEBHOOK),
+    other("webhook notifications were dropped", &[], WEBHOOK),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),
     other("the root certificate expires in {}", &["CofferRootEnds"], ALONE),

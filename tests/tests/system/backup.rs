@@ -24,7 +24,7 @@ fn text(path: &Path) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-fn save(node: &Node, name: &str) -> PathBuf {
+pub(crate) fn save(node: &Node, name: &str) -> PathBuf {
     let path = node.scratch().path(name);
     node.coffer(&["backup", "save", "-r", RECIPIENT, &text(&path)]).assert_ok();
     path

@@ -1,1 +1,137 @@
-//! Notifications.
+//! Tests the webhook against a real HTTPS receiver.
+
+use std::collections::BTreeSet;
+
+use coffer_tests::cluster::{form, leader, nodes, wait_for_write};
+use coffer_tests::receiver::{KEY, PATH, Receiver};
+use coffer_tests::{Node, wait_until};
+
+use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+use crate::backup;
+
+fn inspect(node: &Node, field: &str) -> String {
+    node.coffer(&["webhook", "inspect", "--format", &format!("{{{{json .{field}}}}}")]).stdout
+}
+
+#[test]
+fn warning_is_reported_once_across_a_leader_change() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let (mut daemons, receiver) = (form(&nodes), Receiver::start());
+    let first = leader(&nodes.each_ref());
+    let follower = &nodes[(first + 1) % 3];
+    receiver.subscribe(follower);
+    follower.coffer(&words("secret create blog --generate --max-age 1s")).succeeded();
+    receiver.wait_for("warning.began", "secrets-expired");
+    wait_until("the delivery is replicated", || {
+        inspect(follower, "Warnings").contains("secrets-expired")
+    });
+
+    daemons.remove(first).kill();
+    let began = receiver.wait_for("warning.began", "manager-unreachable/");
+    assert_eq!(began.body["data"]["urgent"], true);
+    wait_for_write(follower);
+    follower.coffer(&words("secret create shop --generate --max-age 1s")).succeeded();
+    receiver.wait_for("warning.changed", "shop");
+    follower.coffer(&words("secret rm blog shop")).succeeded();
+    receiver.wait_for("warning.ended", "secrets-expired");
+    let began = receiver.attempts("warning.began", "secrets-expired");
+    assert_eq!(began.iter().map(|one| &one.id).collect::<BTreeSet<_>>().len(), 1, "{began:?}");
+
+    daemons.remove(0).kill();
+    receiver.wait_for("warning.began", "no-leader/");
+}
+
+#[test]
+fn hanging_receiver_blocks_nothing_and_loses_nothing() {
+    let Some([node]) = serving_nodes() else { return };
+    let (daemon, receiver) = (node.start_cluster(), Receiver::start());
+    receiver.subscribe(&node);
+    receiver.respond_with(None);
+    let dana = Person::new("dana").invited(&node, "");
+    let id = dana.coffer("access request -q reader shop-* --for 1h --reason <!channel>").word();
+    let attempts = || receiver.attempts("access.requested", &id);
+    wait_until("the receiver hangs", || !attempts().is_empty());
+    node.secret("db", b"value");
+    refused(node.coffer(&["webhook", "test"]), "no response within 5 s");
+    // This also writes a snapshot, from which the daemon restarts.
+    node.coffer(&words("swarm rotate-keys")).succeeded();
+    daemon.stop();
+
+    receiver.respond_with(Some(200));
+    let _daemon = node.start();
+    let delivered = receiver.wait_for("access.requested", &id);
+    assert_eq!(delivered.id, attempts()[0].id);
+    assert_eq!(delivered.body["data"]["reason"], "<!channel>");
+    assert!(delivered.body["text"].as_str().unwrap().contains("Reason: &lt;!channel&gt;"));
+    wait_until("the queue is empty", || inspect(&node, "Queued") == "0\n");
+}
+
+#[test]
+fn failed_rotation_is_reported_once_without_its_value() {
+    let Some([node]) = nodes() else { return };
+    let (_daemon, receiver) = (node.start_cluster(), Receiver::start());
+    as_root(&node, "secret create db --generate");
+    let mut job = words(
+        "service create -d --name job --mode replicated-job --restart-condition none --secret source=db@standby,target=standby -- sh -c",
+    );
+    job.push("cat /run/secrets/standby >&2; exit 3");
+    node.coffer(&job).assert_ok();
+    receiver.subscribe(&node);
+    node.coffer(&words("secret update db --rotate-every 1s --rotate-job job")).succeeded();
+    let failed = receiver.wait_for("rotation.failed", "job");
+    assert_eq!(failed.body["data"]["secret"], "db");
+    // The job is retried before the warning has lasted long enough to be sent.
+    let began = receiver.wait_for("warning.began", "rotation");
+    assert!(receiver.attempts("rotation.failed", "").iter().all(|one| one.id == failed.id));
+    let password = node.coffer(&["secret", "read", "db@pending"]).assert_ok();
+    assert!(!format!("{failed:?}{began:?}").contains(password.trim()));
+}
+
+#[test]
+fn webhook_needs_an_admin_and_hides_its_credentials() {
+    let Some([node]) = serving_nodes() else { return };
+    let (daemon, receiver) = (node.start_cluster(), Receiver::start());
+    let url = format!("{}{PATH}", receiver.origin);
+    let dana = Person::new("dana").invited(&node, "--role admin --names shop-*");
+    for verb in ["set -", "inspect", "test", "rm"] {
+        refused(dana.coffer_reading(&format!("webhook {verb}"), url.as_bytes()), "whole cluster");
+    }
+    as_root(&node, "access grant dana admin *");
+    let mut shown = refused(node.coffer(&["webhook", "set", &url]), "not accepted as an argument");
+    refused(dana.coffer_reading("webhook set -", b"http://10.0.0.1:80/"), "use https://");
+    assert!(dana.coffer_reading("webhook set -", url.as_bytes()).assert_ok().contains("whsec_"));
+    // The receiver's certificate is not trusted without --ca.
+    shown += &refused(dana.coffer("webhook test"), "certificate");
+
+    shown += &receiver.subscribe(&node);
+    receiver.respond_with(Some(307));
+    shown += &refused(dana.coffer("webhook test"), "status 307");
+    assert_eq!(receiver.attempts("test", "").len(), 1, "the redirect was followed");
+    shown.extend(["webhook inspect", "status", "audit"].map(|line| as_root(&node, line)));
+    assert!(shown.contains(&receiver.origin), "{shown}");
+    shown += &daemon.log();
+    assert!(!shown.contains(PATH) && !shown.contains(KEY), "{shown}");
+    dana.coffer("webhook rm").assert_ok();
+    refused(dana.coffer("webhook test"), "no webhook is set");
+}
+
+#[test]
+fn restore_keeps_the_webhook_but_not_its_queue() {
+    let Some([old, new]) = nodes() else { return };
+    let (daemon, receiver) = (old.start_cluster(), Receiver::start());
+    receiver.subscribe(&old);
+    receiver.respond_with(Some(503));
+    old.coffer(&words("secret create db --generate --rotate-every 1s --rotate-job missing"))
+        .succeeded();
+    wait_until("the failure is queued", || inspect(&old, "Queued") == "1\n");
+    let file = backup::save(&old, "backup");
+    daemon.stop();
+
+    receiver.respond_with(Some(200));
+    let (_daemon, key) = (new.start(), new.scratch().file("identity", backup::IDENTITY.as_bytes()));
+    as_root(&new, &format!("backup restore -i {} {}", key.display(), file.display()));
+    as_root(&new, "webhook test");
+    wait_until("the queue is empty", || inspect(&new, "Queued") == "0\n");
+    let attempts = receiver.attempts("rotation.failed", "missing");
+    assert!(attempts.iter().all(|one| one.status == Some(503)), "{attempts:?}");
+}

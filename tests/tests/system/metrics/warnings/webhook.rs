@@ -1,0 +1,29 @@
+//! Tests the warnings about notifications that do not reach the webhook.
+
+use coffer_tests::cluster::nodes;
+use coffer_tests::receiver::Receiver;
+
+use super::{form, wait_for_warning, wait_until_cleared};
+
+const FAILING: &str = "the webhook is failing";
+const DROPPED: &str = "webhook notifications were dropped";
+
+#[test]
+fn failing_webhook_and_dropped_notifications_are_reported() {
+    // Having two managers is itself a warning, so there is a message to send.
+    let Some(nodes) = nodes::<2>() else { return };
+    let (all, receiver) = (form(&nodes, &[]), Receiver::start());
+    let watched = [&all[0], &all[1]];
+    receiver.respond_with(Some(503));
+    receiver.subscribe(&nodes[1]);
+    wait_for_warning(FAILING, &watched);
+
+    receiver.respond_with(Some(400));
+    wait_for_warning(DROPPED, &watched);
+    wait_until_cleared(FAILING, &watched);
+
+    receiver.respond_with(Some(200));
+    receiver.subscribe(&nodes[1]);
+    wait_until_cleared(DROPPED, &watched);
+    receiver.wait_for("warning.began", "two-managers");
+}
