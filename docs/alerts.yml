@@ -111,6 +111,13 @@ groups:
         annotations:
           summary: "The clocks on {{ $labels.instance }} and manager {{ $labels.node_id }} differ by {{ $value }} s"
           description: "Run coffer status to see which clock is wrong, and synchronize it with NTP."
+      - alert: CofferWebhookFails
+        expr: coffer_webhook_failing > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Notifications are not reaching the webhook"
+          description: "Run coffer webhook test on the leader to see why."
       - alert: CofferBackupOld
         expr: coffer_backup_interval_seconds > 0 and time() - coffer_backup_last_verified_timestamp_seconds > 600 + 2 * coffer_backup_interval_seconds
         for: 5m

@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -169,6 +169,8 @@ pub mod command {
         Access(super::AccessStep),
         #[prost(message, tag = "91")]
         SetApiRoot(super::SetApiRoot),
+        #[prost(message, tag = "340")]
+        Webhook(super::WebhookChange),
         /// Records the secret versions returned to a caller.
         #[prost(message, tag = "92")]
         Read(super::Rotated),
@@ -1301,6 +1303,8 @@ pub struct Cluster {
     /// Absent before the first invitation.
     #[prost(message, optional, tag = "13")]
     pub api_root: ::core::option::Option<ApiRoot>,
+    #[prost(message, optional, tag = "340")]
+    pub webhook: ::core::option::Option<Webhook>,
     #[prost(message, optional, tag = "50")]
     pub audit: ::core::option::Option<AuditHeads>,
     /// Absent if all settings have their defaults.
@@ -1431,6 +1435,76 @@ pub struct SetApiRoot {
     pub root: ::core::option::Option<ApiRoot>,
     #[prost(bool, tag = "2")]
     pub replaces: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Webhook {
+    /// A line with the URL, a line with the signing key, and any CA certificates.
+    #[prost(message, optional, tag = "1")]
+    pub endpoint: ::core::option::Option<Sealed>,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub queue: ::prost::alloc::vec::Vec<WebhookEvent>,
+    #[prost(message, repeated, tag = "4")]
+    pub reported: ::prost::alloc::vec::Vec<ReportedWarning>,
+    #[prost(uint64, tag = "5")]
+    pub delivered: u64,
+    #[prost(uint64, tag = "6")]
+    pub dropped: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub dropped_at: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "8")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WebhookEvent {
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The JSON to post.
+    #[prost(string, tag = "2")]
+    pub body: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedWarning {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub digest: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebhookChange {
+    #[prost(oneof = "webhook_change::Change", tags = "1, 2, 3")]
+    pub change: ::core::option::Option<webhook_change::Change>,
+}
+/// Nested message and enum types in `WebhookChange`.
+pub mod webhook_change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Set(super::Sealed),
+        #[prost(bool, tag = "2")]
+        Remove(bool),
+        #[prost(message, tag = "3")]
+        Record(super::WebhookProgress),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WebhookProgress {
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The message IDs of the events that leave the queue.
+    #[prost(string, repeated, tag = "2")]
+    pub finished: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub reported: ::prost::alloc::vec::Vec<ReportedWarning>,
+    #[prost(uint64, tag = "4")]
+    pub delivered: u64,
+    #[prost(uint64, tag = "5")]
+    pub dropped: u64,
+    #[prost(string, optional, tag = "6")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// For bindings and identities, `until` stores the expiry plus one, so that 0 can mean no expiry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
