@@ -63,7 +63,9 @@ impl State {
     /// Queues a message if `next` is the first trouble in a step of the secret's rotation.
     pub(super) fn notify_rotation_failure(&mut self, secret: &Versioned, next: &Rotation) {
         let phase = |one: &Rotation| (one.trouble.is_some(), one.failures > 0, one.step);
+        // A restore pauses every schedule. That is one warning, rather than many failures.
         if let Some(trouble) = &next.trouble
+            && !next.is_paused
             && secret.rotation().map(phase) != Some(phase(next))
         {
             let (name, reason) = (secret.name.as_str(), &trouble.reason);
