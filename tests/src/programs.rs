@@ -51,6 +51,9 @@ fn launcher(name: &str) -> Option<(&str, String)> {
         "mount-unlock-tools" => {
             (name, format!("exec sh -ec '{OVERLAY}' {}", quoted(&UnlockTools::fetch()?.image)))
         }
+        "test-postgres" | "test-mariadb" | "test-redis" => {
+            (name, format!("exec {}", crate::databases::launcher(name.strip_prefix("test-")?)?))
+        }
         "hvac" => ("python3", python_with(&python("hvac", &HVAC)?)?),
         "standardwebhooks" => {
             ("python3", python_with(&python(name, &["standardwebhooks==1.0.0"])?)?)

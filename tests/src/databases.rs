@@ -1,0 +1,140 @@
+//! Real PostgreSQL, MariaDB and Redis servers from Debian. The script `databases/run` sets them up.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::binaries::source_tree;
+use crate::node::{clean, is_root, own_address};
+use crate::packages::{MOUNT_POINT, debian_image};
+use crate::{Run, Scratch, skipped, wait_until};
+
+/// The password of the user `rotator`.
+pub const ADMIN_PASSWORD: &str = "adm1n\"$pass";
+/// The port of every server. Each has its own loopback address.
+pub const PORT: &str = "7432";
+
+/// A database server, which is killed on drop.
+pub struct Database {
+    /// `postgres`, `mariadb` or `redis`.
+    pub kind: &'static str,
+    pub host: String,
+    launcher: String,
+    data: Scratch,
+    server: Option<Child>,
+}
+
+impl Database {
+    /// Starts a new server. Reports a skip and returns `None` if that is not possible.
+    pub fn for_test(kind: &'static str) -> Option<Self> {
+        let Some(launcher) = is_root().then(|| launcher(kind)).flatten() else {
+            skipped(&format!("needs root and Debian's {kind}"));
+            return None;
+        };
+        let host = own_address().split_once(':').unwrap().0.to_owned();
+        let mut database = Self { kind, host, launcher, data: Scratch::new(), server: None };
+        database.start();
+        Some(database)
+    }
+
+    /// Starts the server with its earlier data, and waits until it accepts logins.
+    pub fn start(&mut self) {
+        let data = self.data.folder().to_str().unwrap();
+        let mut serve = self.command(&["serve", data, &self.host, PORT]);
+        self.server = Some(serve.stdin(Stdio::piped()).spawn().unwrap());
+        wait_until("the database starts", || self.login("rotator", ADMIN_PASSWORD).code == Some(0));
+    }
+
+    /// Sends `SIGKILL` to all of the server's processes, and waits until they are gone.
+    pub fn kill(&mut self) {
+        // `wait` closes the script's standard input, and its PID namespace ends with it.
+        if let Some(mut server) = self.server.take() {
+            server.wait().ok();
+        }
+    }
+
+    /// Returns the users whose passwords are rotated.
+    pub fn users(&self) -> &'static [&'static str] {
+        if self.kind == "postgres" { &["app_a", "app_b"] } else { &["app"] }
+    }
+
+    /// Returns the variables that point a recipe to this server, as `NAME=VALUE`.
+    pub fn variables(&self) -> [String; 3] {
+        let (host, port) = match self.kind {
+            "postgres" => ("PGHOST", "PGPORT"),
+            "mariadb" => ("MYSQL_HOST", "MYSQL_TCP_PORT"),
+            _ => ("REDIS_HOST", "REDIS_PORT"),
+        };
+        let path = format!("PATH={MOUNT_POINT}:/usr/bin:/bin");
+        [format!("{host}={}", self.host), format!("{port}={PORT}"), path]
+    }
+
+    /// Returns whether the server accepts a password. Panics if the login fails for another reason.
+    #[track_caller]
+    pub fn accepts(&self, user: &str, password: &str) -> bool {
+        let run = self.login(user, password);
+        assert!(run.code == Some(0) || is_refusal(&run.stderr), "{run:?}");
+        run.code == Some(0)
+    }
+
+    /// Returns the server's log, followed by its statement log if that is separate.
+    pub fn log(&self) -> String {
+        let read = |name| fs::read_to_string(self.data.path(name)).unwrap_or_default();
+        ["server.log", "statements.log"].map(read).concat()
+    }
+
+    /// Returns a command that runs an action of `databases/run`.
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = clean(Path::new("sh"));
+        command.args(["-c", &format!("exec {} \"$@\"", self.launcher), "sh"]).args(args);
+        command
+    }
+
+    fn login(&self, user: &str, password: &str) -> Run {
+        Run::of(self.command(&["login", &self.host, PORT, user]).env("PASSWORD", password), b"")
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.kill();
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("{}:\n{}", self.kind, lines[lines.len().saturating_sub(10)..].join("\n"));
+        }
+    }
+}
+
+/// Returns whether a client's error says that the password is wrong.
+pub fn is_refusal(error: &str) -> bool {
+    ["authentication failed", "Access denied", "WRONGPASS"].iter().any(|text| error.contains(text))
+}
+
+/// Returns a command that runs its arguments in a private mount namespace. There, `MOUNT_POINT`
+/// contains the files in `shared`, the recipes, and the clients of these databases.
+pub fn with_clients(databases: &[Database], shared: &Scratch) -> Command {
+    let mut script = vec![format!("mount --bind \"$0\" {MOUNT_POINT}")];
+    script.push(format!("install \"$1\"/* {MOUNT_POINT}"));
+    script.extend(databases.iter().map(|one| format!("{} install {MOUNT_POINT}", one.launcher)));
+    script.push("shift; exec \"$@\"".to_owned());
+    let mut command = clean(Path::new("unshare"));
+    command.args(["--mount", "sh", "-ec", &script.join("\n")]).arg(shared.folder());
+    command.arg(source_tree().join("packaging/recipes"));
+    command
+}
+
+/// Returns the shell words that start `databases/run` for one kind of database.
+pub(crate) fn launcher(kind: &str) -> Option<String> {
+    let script = source_tree().join("tests/src/databases/run");
+    Some(format!("'{}' {kind} '{}'", script.display(), image(kind)?.display()))
+}
+
+/// Fetches a database's packages. Two of the images are shared with the certificate tests.
+fn image(kind: &str) -> Option<PathBuf> {
+    match kind {
+        "postgres" => debian_image("postgresql", &["postgresql", "dash"]),
+        "mariadb" => debian_image(kind, &["mariadb-server-core", "mariadb-client-core"]),
+        _ => debian_image("tls-servers", &["nginx", "haproxy", "redis-server"]),
+    }
+}
