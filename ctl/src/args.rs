@@ -10,6 +10,7 @@ pub(crate) mod cert_grant;
 mod container;
 mod container_values;
 mod duration;
+pub(crate) mod expiry;
 mod external;
 mod groups;
 mod import;

@@ -13,6 +13,7 @@ mod connection_slots;
 pub(crate) mod convert;
 mod dispatch;
 mod errors;
+mod expiry;
 mod handshake;
 mod listener;
 mod node_connection;

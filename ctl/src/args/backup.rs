@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use coffer_core::time::parse_lifetime;
 
 use super::JsonArgs;
 use super::external::{ExternalCa, parse_external};
@@ -191,17 +192,7 @@ pub(super) fn parse_time(text: &str) -> Result<u64, TimeError> {
     if text == "0" {
         return Ok(0);
     }
-    let (number, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or(TimeError)?;
-    let secs = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err(TimeError),
-    };
-    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
-    let number = number.parse::<u64>().ok().filter(|_| is_number);
-    number.and_then(|number| number.checked_mul(secs)).ok_or(TimeError)
+    parse_lifetime(text).ok_or(TimeError)
 }
 
 #[cfg(test)]

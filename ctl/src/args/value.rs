@@ -5,10 +5,12 @@ use std::num::{NonZeroU8, NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
+use coffer_core::secret::expiry::ExpiryTime;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use super::backup::parse_time;
+use super::expiry::{self, ExpiryArgs};
 use super::schedule::{self, ScheduleArgs};
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
 
@@ -17,6 +19,9 @@ const LENGTH_DEFAULT: &str = "32";
 
 /// The part of the `edit` help that does not apply to configs.
 const SECRET_EDIT_HELP: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
+
+/// The part of the `ls` help that does not apply to configs.
+const SECRET_LS_HELP: &str = "The filter 'expires=30d' or 'expires=DATE' lists secrets that expire by then. It also accepts 'soon' (those that cause a warning), 'past', 'any' and 'never'.\n\n";
 
 /// The part of the `rm` help that does not apply to configs.
 const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer swarm update --keep-deleted'.\n\n";
@@ -33,7 +38,7 @@ pub(crate) enum ValueCommand {
     /// List secrets
     #[command(
         visible_alias = "list",
-        after_help = "Example:\n  coffer secret ls -f label=env=prod"
+        after_help = format!("{SECRET_LS_HELP}Example:\n  coffer secret ls -f label=env=prod")
     )]
     Ls {
         /// Only list names with this prefix, such as 'prod/shop/' (same as --filter name=PREFIX)
@@ -141,7 +146,7 @@ pub(crate) enum ValueCommand {
         #[arg(value_name = "SECRET")]
         reference: String,
     },
-    /// Change a secret's labels or version limit
+    /// Change a secret's labels or settings
     #[command(override_usage = "coffer secret update [OPTIONS] SECRET")]
     #[command(after_help = "Example:\n  coffer secret update --label-add env=prod db-password")]
     Update(ChangeArgs),
@@ -158,6 +163,8 @@ pub(crate) struct CreateArgs {
     /// Number of versions to keep [default: 5]
     #[arg(long, value_name = "N")]
     pub(crate) version_limit: Option<NonZeroU32>,
+    #[command(flatten)]
+    pub(crate) expiry: ExpiryArgs,
     /// Plugin that provides the value instead of a file
     #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["schedule", "file", "from_dir", "generate", "trim_newline", "json", "field"])]
     pub(crate) driver: Option<String>,
@@ -225,6 +232,10 @@ pub(crate) struct RotateArgs {
     /// Custom label for the new versions, such as a date
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) label: String,
+    /// When the new values expire: a UTC date, a duration such as 90d, or 'never'. They do not
+    /// inherit the date of the old ones
+    #[arg(long, value_name = "DATE|TIME", value_parser = expiry::parse_date)]
+    pub(crate) expires: Option<ExpiryTime>,
     /// Rotate only if the secret still has this version index, as shown by 'inspect'
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<NonZeroU64>,
@@ -243,7 +254,7 @@ pub(crate) struct RotateArgs {
     pub(crate) merge: bool,
     /// Abandon the round in progress. To start a round, or to retry one now, use --generate
     #[arg(long, help_heading = schedule::HEADING)]
-    #[arg(conflicts_with_all = ["ContentArgs", "activate", "canary", "wait", "label", "if_version", "force", "fetch", "field_rm"])]
+    #[arg(conflicts_with_all = ["ContentArgs", "activate", "canary", "wait", "label", "expires", "if_version", "force", "fetch", "field_rm"])]
     pub(crate) cancel: bool,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
@@ -254,7 +265,7 @@ pub(crate) struct RotateArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("change").required(true).multiple(true)
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(expiry::FLAGS)
     .args(["every", "job", "users", "canary", "length", "timeout", "rotate_off"])
     .args(["labels_add", "labels_rm", "version_limit"])))]
 pub(crate) struct ChangeArgs {
@@ -264,6 +275,8 @@ pub(crate) struct ChangeArgs {
     /// Remove a label (applied before --label-add)
     #[arg(long = "label-rm", value_name = "KEY")]
     pub(crate) labels_rm: Vec<String>,
+    #[command(flatten)]
+    pub(crate) expiry: ExpiryArgs,
     /// Number of versions to keep
     #[arg(long, value_name = "N")]
     pub(crate) version_limit: Option<NonZeroU32>,
@@ -300,6 +313,7 @@ pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
 /// Replacements that turn the secret help into the config help.
 const REPLACEMENTS: &[(&str, &str)] = &[
     (SECRET_EDIT_HELP, ""),
+    (SECRET_LS_HELP, ""),
     (SECRET_RM_HELP, ""),
     // Only secrets can be prompted for or generated.
     ("\n  coffer secret create db-password                 # prompt for the value", ""),
@@ -353,7 +367,9 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
             if let Some(help) = typed.get_help().map(reworded) {
                 typed = typed.help(help);
             }
-            if ["generate", "deleted", "purge"].contains(&typed.get_id().as_str()) {
+            if ["generate", "deleted", "purge"].contains(&typed.get_id().as_str())
+                || expiry::FLAGS.contains(&typed.get_id().as_str())
+            {
                 typed = typed.hide(true);
             }
             if typed.get_help_heading() == Some(schedule::HEADING) {

@@ -22,6 +22,8 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
 use crate::{out, random};
 
+const DATE_NOT_INHERITED: &str = "warning: the old value had an expiry date, but the new one has none; once it is current, set one: coffer secret update --expires DATE NAME";
+
 /// Settings applied to every object in a create request.
 #[derive(Default)]
 pub(crate) struct CreateOptions {
@@ -35,6 +37,7 @@ pub(crate) struct CreateOptions {
     pub(crate) driver_refresh: u32,
     /// Whether the values are JSON objects.
     pub(crate) is_object: bool,
+    pub(crate) expiry: Option<v1::ExpiryChange>,
 }
 
 /// The meaning of the values in a rotation.
@@ -61,6 +64,8 @@ pub(crate) struct Rotation {
     /// Whether to skip values that match the current version.
     pub(crate) only_changed: bool,
     pub(crate) content: Content,
+    /// When the new versions expire, in Unix nanoseconds. 0 confirms that they have no date.
+    pub(crate) expires: Option<u64>,
 }
 
 /// A change to an object's metadata.
@@ -68,6 +73,7 @@ pub(crate) struct MetadataChange {
     /// The complete new set of labels, and the object's version index when the old labels were
     /// read.
     pub(crate) labels: Option<(Labels, u64)>,
+    pub(crate) expiry: Option<v1::ExpiryChange>,
     /// The number of versions to keep.
     pub(crate) version_limit: Option<NonZeroU32>,
 }
@@ -114,6 +120,7 @@ impl Client {
             value: value.danger_into_bytes(),
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),
             is_object: options.is_object,
+            expiry: options.expiry,
         };
         let request = Wiped(v1::CreateValuesRequest {
             values: values.into_iter().map(new_value).collect(),
@@ -142,6 +149,7 @@ impl Client {
             value: value.danger_into_bytes(),
             expected,
             is_object: rotation.content != Content::Raw,
+            expires: rotation.expires,
         };
         let request = Wiped(v1::RotateValuesRequest {
             versions: values.into_iter().map(new_version).collect(),
@@ -157,6 +165,9 @@ impl Client {
             out::error_line(format_args!(
                 "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
             ));
+        }
+        if answer.replaces_dated && rotation.expires.is_none() {
+            out::error_line(DATE_NOT_INHERITED);
         }
         if answer.numbers.len() == count {
             Ok(answer.numbers)
@@ -263,6 +274,7 @@ impl Client {
             labels,
             version_limit: change.version_limit.map_or(0, NonZeroU32::get),
             same: None,
+            expiry: change.expiry,
         };
         self.change(class, "Update", request).await
     }

@@ -6,6 +6,7 @@
 mod change;
 pub(crate) mod confirm;
 mod edit;
+mod expiry;
 mod fields;
 mod holders;
 mod inspect;
@@ -137,6 +138,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         labels,
         version_limit,
         template_driver,
+        expiry: expiry::change(args.expiry),
         driver: args.driver.unwrap_or_default(),
         driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),

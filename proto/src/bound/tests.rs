@@ -77,6 +77,7 @@ fn largest_request_fits_the_storage_limit() {
         sealed: Some(stored::Sealed { epoch: 1, nonce: vec![1; 24], text: vec![1; 17].into() }),
         is_template: true,
         driver: None,
+        expiry: None,
     });
     let stored = stored::CreateValues { class: 1, values: stored.collect() };
     let (called, stored) = (called.encode_to_vec(), stored.encode_to_vec());

@@ -466,6 +466,21 @@ pub struct NewValue {
     /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
     #[prost(bytes = "vec", optional, tag = "220")]
     pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(message, optional, tag = "330")]
+    pub expiry: ::core::option::Option<ExpiryChange>,
+}
+/// A change to a secret's expiry settings. An absent field keeps its setting, and 0 clears it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiryChange {
+    /// When the current version expires, in Unix nanoseconds.
+    #[prost(uint64, optional, tag = "1")]
+    pub date: ::core::option::Option<u64>,
+    /// How long after its creation each version expires.
+    #[prost(uint32, optional, tag = "2")]
+    pub max_age_secs: ::core::option::Option<u32>,
+    /// How long before the expiry the warning starts.
+    #[prost(uint32, optional, tag = "3")]
+    pub warn_secs: ::core::option::Option<u32>,
 }
 /// A plugin that supplies a secret's values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -563,6 +578,9 @@ pub struct NewVersion {
     /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
     #[prost(bytes = "vec", optional, tag = "220")]
     pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// When this version expires, in Unix nanoseconds. Absent or 0 for no date.
+    #[prost(uint64, optional, tag = "330")]
+    pub expires: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Activate {
@@ -610,6 +628,8 @@ pub struct Update {
     pub labels: ::core::option::Option<Labels>,
     #[prost(uint32, optional, tag = "5")]
     pub limit: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "330")]
+    pub expiry: ::core::option::Option<ExpiryChange>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Labels {
@@ -2532,6 +2552,13 @@ pub struct Lifecycle {
     pub cas_required: bool,
     #[prost(uint64, tag = "2")]
     pub delete_after_secs: u64,
+    /// The expiry date of each version that has one.
+    #[prost(btree_map = "uint32, uint64", tag = "330")]
+    pub expiry_dates: ::prost::alloc::collections::BTreeMap<u32, u64>,
+    #[prost(uint32, tag = "331")]
+    pub max_age_secs: u32,
+    #[prost(uint32, tag = "332")]
+    pub warn_secs: u32,
     /// When each version was or will be deleted.
     #[prost(btree_map = "uint32, uint64", tag = "3")]
     pub deleted: ::prost::alloc::collections::BTreeMap<u32, u64>,

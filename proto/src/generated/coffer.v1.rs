@@ -3633,6 +3633,8 @@ pub struct Value {
     /// Whether the current version is missing, deleted or destroyed. Set only in a list response.
     #[prost(bool, tag = "210")]
     pub is_unreadable: bool,
+    #[prost(message, optional, tag = "330")]
+    pub expiry: ::core::option::Option<Expiry>,
     /// Oldest first. Set only when a single object is requested.
     #[prost(message, repeated, tag = "7")]
     pub versions: ::prost::alloc::vec::Vec<Version>,
@@ -3718,6 +3720,21 @@ pub struct NewValue {
     /// Whether the value is a JSON object with fields, rather than raw bytes.
     #[prost(bool, tag = "220")]
     pub is_object: bool,
+    #[prost(message, optional, tag = "330")]
+    pub expiry: ::core::option::Option<ExpiryChange>,
+}
+/// A change to a secret's expiry settings. An absent field keeps its setting, and 0 clears it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiryChange {
+    /// When the current version expires, in Unix nanoseconds.
+    #[prost(uint64, optional, tag = "1")]
+    pub date: ::core::option::Option<u64>,
+    /// How long after its creation each version expires.
+    #[prost(uint32, optional, tag = "2")]
+    pub max_age_secs: ::core::option::Option<u32>,
+    /// How long before the expiry the warning starts.
+    #[prost(uint32, optional, tag = "3")]
+    pub warn_secs: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateValuesRequest {
@@ -3920,6 +3937,9 @@ pub struct NewVersion {
     /// Whether the value is a JSON object with fields, rather than raw bytes.
     #[prost(bool, tag = "220")]
     pub is_object: bool,
+    /// When this version expires, in Unix nanoseconds. Absent or 0 for no date.
+    #[prost(uint64, optional, tag = "330")]
+    pub expires: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RotateValuesRequest {
@@ -3955,6 +3975,24 @@ pub struct RotateValuesResponse {
     /// The secrets that have a rotation job, which has not set or tested these values.
     #[prost(string, repeated, tag = "320")]
     pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a new version replaces one that has an expiry date, which it does not inherit.
+    #[prost(bool, tag = "330")]
+    pub replaces_dated: bool,
+}
+/// A secret's expiry. Times are in Unix nanoseconds, and 0 means that a field is not set.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Expiry {
+    /// When the current version expires: on its date or at the maximum age, whichever comes first.
+    #[prost(int64, tag = "1")]
+    pub expires_at: i64,
+    #[prost(int64, tag = "2")]
+    pub warn_at: i64,
+    #[prost(int64, tag = "3")]
+    pub date: i64,
+    #[prost(uint32, tag = "4")]
+    pub max_age_secs: u32,
+    #[prost(uint32, tag = "5")]
+    pub warn_secs: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivateValue {
@@ -4018,6 +4056,8 @@ pub struct UpdateValueRequest {
     /// If set, the update is rejected unless the object still has this name and value.
     #[prost(message, optional, tag = "5")]
     pub same: ::core::option::Option<SameValue>,
+    #[prost(message, optional, tag = "330")]
+    pub expiry: ::core::option::Option<ExpiryChange>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SameValue {

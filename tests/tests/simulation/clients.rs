@@ -8,6 +8,7 @@ use std::time::Duration;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_core::state::request::RequestId;
 use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
@@ -36,6 +37,7 @@ fn draft(name: &str) -> NewSecret {
         driver: None,
         value: Plaintext::new(b"0".to_vec()),
         is_object: false,
+        expiry: ExpiryChange::default(),
     }
 }
 
@@ -144,6 +146,7 @@ impl Client {
             value: Plaintext::new(value.to_string().into_bytes()),
             expected: None,
             is_object: false,
+            expires: None,
         };
         let context = RequestContext { request, ..RequestContext::default() };
         let writing =

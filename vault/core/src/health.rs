@@ -2,6 +2,7 @@
 
 mod certificates;
 mod delivery;
+mod expiry;
 mod raft;
 mod rotation;
 mod topic;
@@ -24,7 +25,7 @@ use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
 use crate::secret::canary::Failure;
-use crate::state::{CertificateTroubles, DeliveryTroubles};
+use crate::state::{CertificateTroubles, DeliveryTroubles, ExpiryTroubles};
 use crate::time::Timestamp;
 use crate::time::approximate;
 use crate::webhook::DeliveryStatus;
@@ -130,6 +131,7 @@ pub struct Facts {
     pub audit_findings: Vec<Finding>,
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
+    pub expiry: ExpiryTroubles,
     pub services: ServiceTroubles,
     /// The secrets whose rotation schedules are stuck or have failed.
     pub rotations: Vec<(SecretName, Failure)>,
@@ -193,6 +195,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     audit(facts, &mut all);
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
+    expiry::warn(&facts.expiry, &mut all);
     services(&facts.services, &mut all);
     rotation::warn(&facts.rotations, &mut all);
     certificates::warn(&facts.certificates, &mut all);

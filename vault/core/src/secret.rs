@@ -4,6 +4,7 @@
 pub mod canary;
 pub mod class;
 pub mod driver;
+pub mod expiry;
 pub mod fields;
 pub mod lifecycle;
 pub mod password;

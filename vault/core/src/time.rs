@@ -68,6 +68,15 @@ pub fn lifetime(secs: u64) -> String {
     format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
 }
 
+/// Parses a duration with one unit, such as `90m`, into seconds.
+pub fn parse_lifetime(text: &str) -> Option<u64> {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm'), (1, 's')];
+    let (size, number) =
+        units.into_iter().find_map(|(size, unit)| Some((size, text.strip_suffix(unit)?)))?;
+    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
+    number.parse::<u64>().ok().filter(|_| is_number)?.checked_mul(size)
+}
+
 /// Formats a duration in the largest unit that fits into it at least twice: `90 minutes`, `3 days`.
 pub fn approximate(secs: u64) -> String {
     match secs {

@@ -14,6 +14,7 @@ use coffer_core::limits::LEADER_SILENT_MS;
 use coffer_core::name::SecretName;
 use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_core::state::command::{
@@ -119,6 +120,7 @@ fn watchers_wake_only_for_workload_changes() {
         driver: None,
         sealed: sealed(1),
         form: Form::default(),
+        expiry: ExpiryChange::default(),
     };
     machine.apply_one(
         entry(2, Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))),

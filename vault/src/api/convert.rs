@@ -233,6 +233,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
             driver_refresh: driver.map_or(0, |driver| driver.refresh_secs),
         }),
         current: object.current(),
+        expiry: super::expiry::message(object),
         version_limit: state.version_limit(class, object).versions(),
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
         rotation: object.rotation().map(|rotation| schedules::describe(rights, rotation)),

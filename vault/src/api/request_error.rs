@@ -56,6 +56,8 @@ pub(super) enum RequestError {
     OnlyLabels,
     #[error("specify either a value or a driver, not both")]
     ValueAndDriver,
+    #[error("configs cannot expire: omit the expiry settings, or store the value as a secret")]
+    ConfigExpiry,
     #[error(transparent)]
     Message(#[from] MessageError),
     #[error(transparent)]

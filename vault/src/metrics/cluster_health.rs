@@ -9,7 +9,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::schedule::{ServiceTroubles, troubles};
-use coffer_core::state::{CertificateTroubles, DeliveryTroubles, State};
+use coffer_core::state::{CertificateTroubles, DeliveryTroubles, ExpiryTroubles, State};
 use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
@@ -50,6 +50,7 @@ impl ClusterHealth {
         let mut health = Self::with(manager, &answers, Some(has_read));
         health.facts.certificates = health.view.state.certificate_troubles(clock::now().secs());
         health.facts.rotations = health.view.state.rotation_troubles();
+        health.facts.expiry = health.view.state.expiry_troubles(clock::now());
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
@@ -131,6 +132,7 @@ impl ClusterHealth {
             webhook: state.webhook().map(|one| one.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
+            expiry: ExpiryTroubles::default(),
             services: ServiceTroubles::default(),
             rotations: Vec::new(),
             delivery: DeliveryTroubles::default(),

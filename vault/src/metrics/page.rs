@@ -49,6 +49,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         members(&mut text, &health.managers);
         disk(&mut text, &manager, &health);
         state_gauges(&mut text, &health);
+        expiry(&mut text, &health);
         workload_certificates(&mut text, &health);
         super::rotation::write(&mut text, &health);
         audit(&mut text, &health);
@@ -372,6 +373,14 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             (&[("state", "unknown")], of_status(NodeStatus::Unknown)),
         ],
     );
+}
+
+fn expiry(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let troubles = &health.facts.expiry;
+    let family = of("coffer_secrets_expiring", "Secrets that expire soon.");
+    text.gauge(family, count(troubles.expiring.len()));
+    let family = of("coffer_secrets_expired", "Secrets past their expiry date or maximum age.");
+    text.gauge(family, count(troubles.expired.len()));
 }
 
 fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {

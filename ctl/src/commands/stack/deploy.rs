@@ -239,7 +239,7 @@ async fn apply_values(
                 }
                 if found.spec().labels != labels {
                     let seen = Some((labels.clone(), found.version_index));
-                    let change = MetadataChange { labels: seen, version_limit: None };
+                    let change = MetadataChange { labels: seen, version_limit: None, expiry: None };
                     client.update_secret(class, &found.id, change).await?;
                     done.push(AppliedChange::Labeled { class, before: Box::new(found), labels });
                 }

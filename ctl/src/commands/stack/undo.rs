@@ -121,7 +121,7 @@ impl AppliedChange {
                     return Err(UndoError::ChangedAgain);
                 }
                 let labels = Some((before.spec().labels.clone(), now.version_index));
-                let change = MetadataChange { labels, version_limit: None };
+                let change = MetadataChange { labels, version_limit: None, expiry: None };
                 Ok(client.update_secret(*class, &now.id, change).await?)
             }
             Self::RotatedValue(class, all) => rotate_back(client, *class, all).await,

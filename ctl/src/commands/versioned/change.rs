@@ -8,7 +8,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, confirm, schedule};
+use super::{VersionedError, confirm, expiry, schedule};
 use crate::args::ChangeArgs;
 use crate::client::{Client, Labels, MetadataChange, RollbackStep};
 use crate::commands::each;
@@ -92,7 +92,7 @@ pub(super) async fn destroy(
     Ok(out::line(reference)?)
 }
 
-/// Updates an object's labels and version limit.
+/// Updates an object's labels and settings.
 pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Result<(), Failure> {
     let ChangeArgs { labels_add, labels_rm, version_limit, reference, .. } = args;
     if !class.is_secret() && (args.rotate_off || !args.schedule.is_empty()) {
@@ -107,8 +107,10 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, found.version_index))
     };
-    if labels.is_some() || version_limit.is_some() {
-        client.update_secret(class, &reference, MetadataChange { labels, version_limit }).await?;
+    let expiry = expiry::change(args.expiry);
+    if labels.is_some() || version_limit.is_some() || expiry.is_some() {
+        let change = MetadataChange { labels, expiry, version_limit };
+        client.update_secret(class, &reference, change).await?;
     }
     if args.rotate_off {
         client.unschedule_secret(&reference).await?;

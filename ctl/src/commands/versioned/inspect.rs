@@ -6,7 +6,7 @@ use coffer_proto::v1;
 use coffer_service_spec::objects;
 use serde_json::{Value, json};
 
-use super::{VersionedError, holders, schedule};
+use super::{VersionedError, expiry, holders, schedule};
 use crate::client::Client;
 use crate::commands::each;
 use crate::exit::{self, Failure};
@@ -40,6 +40,7 @@ pub(super) async fn inspect(
 
 fn json_object(class: Class, found: &v1::Value) -> Value {
     let mut object = json!(objects::value(found, class == Class::Config));
+    expiry::add_json(&mut object, found.expiry);
     object["Versions"] = holders::json_versions(found).into();
     if let Some(status) = &found.rotation {
         object["Rotation"] = schedule::json(status);
@@ -65,10 +66,11 @@ fn pretty_text(class: Class, found: &v1::Value) -> String {
     let rotation = found.rotation.as_ref().map(schedule::pretty).unwrap_or_default();
     let created = human::pretty_time(found.created_at);
     let updated = human::pretty_time(found.updated_at);
+    let expiry = expiry::pretty_lines(found.expiry);
     match class {
         Class::Secret => format!(
             "ID:                {id}\nName:              {name}\n{labels}{driver}\
-             Created at:        {created}\nUpdated at:        {updated}\n{rotation}{versions}"
+             Created at:        {created}\nUpdated at:        {updated}\n{expiry}{rotation}{versions}"
         ),
         Class::Config => format!(
             "ID:\t\t\t{id}\nName:\t\t\t{name}\n{labels}\

@@ -4,7 +4,7 @@
 use coffer_core::secret::Class;
 use coffer_proto::v1;
 
-use super::{holders, schedule};
+use super::{expiry, holders, schedule};
 use crate::args::ListArgs;
 use crate::client::Client;
 use crate::exit::Failure;
@@ -21,6 +21,7 @@ const SECRET_COLUMNS: &[Column] = &[
     shown("LastRotation", "LAST ROTATION").if_used(),
     shown("NextRotation", "NEXT ROTATION").if_used(),
     hidden("Labels", "LABELS"),
+    shown("Expires", "EXPIRES").if_used(),
     shown("HeldBy", "HELD BY"),
 ];
 
@@ -66,6 +67,7 @@ fn row(class: Class, found: v1::Value, now: i64) -> Row {
     }
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
+        cells.push(expiry::table_cell(found.expiry, now));
         cells.push(holders::table_cell(&found.holders));
     }
     Row { cells, labels: spec.labels, mark: "" }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, fields, generate, newline, round};
+use super::{VersionedError, expiry, fields, generate, newline, round};
 use crate::args::RotateArgs;
 use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
@@ -58,6 +58,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         is_active: args.activate,
         canary: args.canary.map_or(0, NonZeroU8::get),
         label: args.label,
+        expires: args.expires.map(expiry::date_ns),
         expected: args.if_version,
         only_changed: !args.force && !is_named,
     };

@@ -85,6 +85,7 @@ fn conflict(args: &RotateArgs, status: &RotationStatus) -> Option<&'static str> 
         (!args.activate, "--activate=false"),
         (args.canary.is_some(), "--canary"),
         (!args.label.is_empty(), "--label"),
+        (args.expires.is_some(), "--expires"),
         (args.if_version.is_some(), "--if-version"),
     ];
     conflicts.into_iter().find_map(|(is_passed, flag)| is_passed.then_some(flag))

@@ -258,7 +258,7 @@ impl FakeService {
             }
             numbers.push(number);
         }
-        answer(v1::RotateValuesResponse { numbers, index: 12, untested: Vec::new() })
+        answer(v1::RotateValuesResponse { numbers, index: 12, ..Default::default() })
     }
 
     fn activate_versions(

@@ -12,6 +12,7 @@ use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, Meta, VersionLimit};
 use coffer_core::state::State;
@@ -82,6 +83,7 @@ impl CommandGenerator {
             driver: None,
             sealed: sealed(self.size),
             form: Form::default(),
+            expiry: ExpiryChange::default(),
         };
         Ok(command(Action::Secret(SecretAction::Create(Class::Secret, vec![object]))))
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use coffer_core::keys::seal::{Epoch, Plaintext};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::controllers::data_key_rotation::sync_data_keys;
 use coffer_manager::{
@@ -138,6 +139,7 @@ pub(crate) async fn cluster(scratch: &Scratch) -> Image {
         driver: None,
         value: Plaintext::new(value(at)),
         is_object: false,
+        expiry: ExpiryChange::default(),
     };
     let drafts = (0..SIZES.len()).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::name::SecretName;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::{NewSecret, NextVersion, Readers, RequestContext};
 use coffer_storage::{keyring, node};
@@ -51,6 +52,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
         driver: None,
         value: Plaintext::new(b"the same value".to_vec()),
         is_object: false,
+        expiry: ExpiryChange::default(),
     };
     let drafts = (0..VALUES).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();
@@ -59,6 +61,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) 
         value: Plaintext::new(b"the same value".to_vec()),
         expected: None,
         is_object: false,
+        expires: None,
     };
     let next = (0..VALUES).map(next).collect();
     manager

@@ -77,6 +77,7 @@ pub(crate) async fn store(
             value: words,
             expected: 0,
             is_object: false,
+            expires: None,
         };
         let rotate = v1::RotateValuesRequest {
             versions: vec![version],
@@ -91,8 +92,13 @@ pub(crate) async fn store(
             labels: [(REGISTRY_AUTH_OF.to_owned(), service.to_owned())].into(),
             ..v1::ValueSpec::default()
         };
-        let value =
-            v1::NewValue { spec: Some(spec), value: words, version_limit: 0, is_object: false };
+        let value = v1::NewValue {
+            spec: Some(spec),
+            value: words,
+            version_limit: 0,
+            is_object: false,
+            expiry: None,
+        };
         let create = v1::CreateValuesRequest { values: vec![value], request_id: Vec::new() };
         let made = rpc(calls::secrets(&backend.calls).create(create)).await?;
         made.ids.into_iter().next().unwrap_or_default()

@@ -190,6 +190,7 @@ async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> 
             value: value.into(),
             version_limit: 0,
             is_object: false,
+            expiry: None,
         }];
         let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
         rpc(calls::configs(&backend.calls).create(request)).await?;

@@ -149,7 +149,13 @@ pub(crate) async fn create(
     if spec.name.contains('/') {
         return Err(tonic::Status::invalid_argument(NameError::NotASecretName.to_string()).into());
     }
-    let values = vec![v1::NewValue { spec: Some(spec), value, version_limit: 0, is_object: false }];
+    let values = vec![v1::NewValue {
+        spec: Some(spec),
+        value,
+        version_limit: 0,
+        is_object: false,
+        expiry: None,
+    }];
     let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
     let made = ask!(backend, class, create, request)?;
     created(&json!({ "ID": made.ids.first() }))
@@ -173,6 +179,7 @@ pub(crate) async fn update(
         labels: Some(v1::Labels { labels: spec.labels }),
         version_limit: 0,
         same: Some(v1::SameValue { name: spec.name, value: same_value }),
+        expiry: None,
     };
     ask!(backend, class, update, request)?;
     done(StatusCode::OK)

@@ -111,6 +111,9 @@ impl Rights {
             let (kind, name) = one.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
         });
+        for secrets in [&mut facts.expiry.expired, &mut facts.expiry.expiring] {
+            secrets.retain(|one| self.may(Verb::See, Kind::Secret, &one.name));
+        }
         if !self.may(Verb::Read, Kind::Secret, "*") {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
             // the length of each new value.

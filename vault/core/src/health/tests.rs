@@ -50,6 +50,7 @@ fn healthy() -> Facts {
         audit_findings: Vec::new(),
         audit_sinks: Vec::new(),
         stored_certificates: Vec::new(),
+        expiry: ExpiryTroubles::default(),
         services: ServiceTroubles::default(),
         peer_warnings: Vec::new(),
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::expiry::Expiry;
 use super::rotation::Rotation;
 use super::{VersionLimit, Versioned};
 use crate::time::Timestamp;
@@ -32,6 +33,7 @@ impl WriteRules {
 pub struct Lifecycle {
     pub rotation: Option<Arc<Rotation>>,
     pub rules: WriteRules,
+    pub expiry: Expiry,
     /// When each version was or will be deleted. A deleted version keeps its value.
     pub deleted: BTreeMap<u32, Timestamp>,
     /// When each destroyed version was created.
@@ -41,6 +43,7 @@ pub struct Lifecycle {
 static EMPTY: Lifecycle = Lifecycle {
     rotation: None,
     rules: WriteRules { cas_required: false, delete_after_secs: 0 },
+    expiry: Expiry::NONE,
     deleted: BTreeMap::new(),
     destroyed: BTreeMap::new(),
 };
@@ -49,6 +52,7 @@ impl Lifecycle {
     pub(super) fn memory_bytes(&self) -> u64 {
         let entries = self.deleted.len().saturating_add(self.destroyed.len());
         let fixed = if self.rotation.is_some() { Rotation::MEMORY_BYTES } else { 200 };
+        let fixed = self.expiry.memory_bytes().saturating_add(fixed);
         u64::try_from(entries).unwrap_or(u64::MAX).saturating_mul(24).saturating_add(fixed)
     }
 }
@@ -82,14 +86,15 @@ impl Versioned {
     }
 
     /// Forgets the destroyed versions that are not among the newest `limit`, and the deletion
-    /// times of versions that are gone.
+    /// times and expiry dates of versions that are gone.
     pub(crate) fn prune_lifecycle(&mut self, limit: VersionLimit) {
         if self.versions.lifecycle().is_none() {
             return;
         }
         let (first, current) = (self.next.saturating_sub(limit.versions()), self.current());
         let kept: Vec<_> = self.versions.iter().map(|version| version.number).collect();
-        self.change_lifecycle(|Lifecycle { deleted, destroyed, .. }| {
+        self.change_lifecycle(|Lifecycle { deleted, destroyed, expiry, .. }| {
+            expiry.dates.retain(|number, _| kept.contains(number));
             destroyed.retain(|number, _| *number >= first || *number == current);
             deleted.retain(|number, _| kept.contains(number) || destroyed.contains_key(number));
         });

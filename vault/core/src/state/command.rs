@@ -22,6 +22,7 @@ use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, Node, Role};
 use crate::secret::driver::Driver;
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::ServiceSpec;
@@ -114,6 +115,7 @@ pub struct NewObject {
     pub is_template: bool,
     /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
+    pub expiry: ExpiryChange,
     pub sealed: Sealed,
     pub form: Form,
 }
@@ -151,6 +153,8 @@ pub struct NewVersion {
     pub canary: u8,
     /// An optional user-defined label for the new version.
     pub label: Option<VersionLabel>,
+    /// The expiry date of the new version.
+    pub expires: Option<Timestamp>,
     /// The version index that the caller last saw, for a conditional update.
     pub expected: Option<u64>,
 }
@@ -173,6 +177,7 @@ pub struct UpdateObject {
     /// If set, replaces all labels.
     pub labels: Option<Labels>,
     pub limit: Option<VersionLimit>,
+    pub expiry: ExpiryChange,
 }
 
 /// A value re-encrypted under a newer data key.

@@ -1,4 +1,4 @@
-//! List filters, using Swarm's keys: `id`, `name`, `names` and `label`.
+//! List filters, using Swarm's keys: `id`, `name`, `names` and `label`. Secrets also have `expires`.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,9 @@ use crate::id::ObjectId;
 use crate::labels::Labels;
 use crate::limits::FILTERS_MAX;
 use crate::name::Folded;
-use crate::secret::Class;
+use crate::secret::expiry::ExpiryFilter;
+use crate::secret::{Class, Versioned};
+use crate::time::Timestamp;
 
 /// An error from parsing list filters. The message for an unknown filter matches Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +17,10 @@ pub enum FilterError {
     Unknown(String),
     #[error("too many filters: {count}, the limit is {FILTERS_MAX}")]
     TooMany { count: usize },
+    #[error(
+        "invalid 'expires' filter: expected soon, past, any, never, a duration such as 30d, or a date such as 2030-01-31"
+    )]
+    Expires,
 }
 
 /// A set of list filters. An object must match at least one of the ID and name filters, if there
@@ -25,6 +31,7 @@ pub struct Filters {
     name_prefixes: Vec<Folded>,
     names: Vec<Folded>,
     labels: Vec<(String, Option<String>)>,
+    expires: Vec<ExpiryFilter>,
 }
 
 impl Filters {
@@ -46,6 +53,9 @@ impl Filters {
                 }
                 // As in Swarm, configs have no exact-name filter.
                 ("names", Class::Secret) => filters.names.push(Folded::of(value)),
+                ("expires", Class::Secret) => {
+                    filters.expires.push(ExpiryFilter::parse(value).ok_or(FilterError::Expires)?);
+                }
                 ("label", _) => filters.labels.push(match value.split_once('=') {
                     Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
                     None => (value.to_owned(), None),
@@ -66,7 +76,12 @@ impl Filters {
         vec![Folded::of(""), Folded::first_path("")]
     }
 
-    /// Returns whether an object matches the filters.
+    /// Returns whether a secret matches one of the `expires` filters, if there are any.
+    pub fn admit_expiry(&self, secret: &Versioned, now: Timestamp) -> bool {
+        self.expires.is_empty() || self.expires.iter().any(|one| one.admits(secret.deadline(), now))
+    }
+
+    /// Returns whether an object matches the ID, name and label filters.
     pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
         let anything =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();

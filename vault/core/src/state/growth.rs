@@ -9,6 +9,7 @@ use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
 use crate::name::{Folded, Named};
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::{object_bytes, version_bytes};
 use crate::service::{FailureAction, Service, ServiceSpec, Update};
 use crate::state::State;
@@ -95,6 +96,7 @@ impl State {
             Action::Secret(SecretAction::Update(class, update)) => {
                 let object = self.of_class(*class).get(update.id);
                 relabelled(update.labels.as_ref(), object.map(|object| &object.labels))
+                    .with(memory(update.expiry.memory_bytes()))
             }
             Action::Secret(SecretAction::Rotation(action)) => {
                 memory(self.growth_of_rotation(action))
@@ -297,12 +299,14 @@ impl NewObject {
     fn memory_bytes(&self) -> u64 {
         object_bytes(&self.name, &self.labels)
             .saturating_add(version_bytes(&self.sealed, &self.form))
+            .saturating_add(self.expiry.memory_bytes())
     }
 }
 
 impl NewVersion {
     fn memory_bytes(&self) -> u64 {
         version_bytes(&self.sealed, &self.form)
+            .saturating_add(ExpiryChange::of_date(self.expires).memory_bytes())
     }
 }
 
@@ -333,7 +337,13 @@ mod tests {
         let labels = || Some(labels(bytes));
         let web = || Box::new(ServiceSpec { labels: labels().unwrap(), ..spec("web") });
         let (id, node) = (ObjectId::from_entropy([5; 17]), NodeId::from_entropy([2; 17]));
-        let object = UpdateObject { id, expected: None, labels: labels(), limit: None };
+        let object = UpdateObject {
+            id,
+            expected: None,
+            labels: labels(),
+            limit: None,
+            expiry: ExpiryChange::default(),
+        };
         let (expected, role, availability) = (None, None, None);
         let node = NodeUpdate { id: node, expected, role, availability, labels: labels() };
         let scaled = Box::new(ServiceSpec { replicas: 2, ..*web() });

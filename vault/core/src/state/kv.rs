@@ -116,8 +116,17 @@ impl State {
         }
         self.require_replaceable(&before, cas)?;
         let (id, label, expected) = (key.id, None, None);
-        let version =
-            NewVersion { id, number, sealed, form, activate: true, canary: 0, label, expected };
+        let version = NewVersion {
+            id,
+            number,
+            sealed,
+            form,
+            activate: true,
+            canary: 0,
+            label,
+            expected,
+            expires: None,
+        };
         let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
         if let Some(origin) = origin {
             self.apply_origin(&mut secret, origin)?;

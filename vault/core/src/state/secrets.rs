@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::expiry::ExpiryIndex;
 use super::protect::refuse_object_template;
 use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
@@ -13,6 +14,7 @@ use crate::limits::VERSION_LABELS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryResult;
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
 use crate::state::command::{
     DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
@@ -33,6 +35,7 @@ pub struct Values {
     by_epoch: imbl::OrdMap<u32, u64>,
     /// The objects that have a canary in progress.
     canaries: imbl::OrdSet<ObjectId>,
+    pub(super) expiring: ExpiryIndex,
 }
 
 impl Values {
@@ -45,6 +48,7 @@ impl Values {
             memory_bytes: 0,
             by_epoch,
             canaries,
+            expiring: ExpiryIndex::default(),
         }
     }
 
@@ -80,9 +84,11 @@ impl Values {
         } else {
             self.canaries.remove(&object.id);
         }
-        if let Some(before) = self.table.insert(object.id, Arc::new(object)) {
+        let object = Arc::new(object);
+        if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
             self.forget(&before);
         }
+        self.expiring.insert(&object);
     }
 
     fn remove(&mut self, id: ObjectId) {
@@ -95,6 +101,7 @@ impl Values {
 
     /// Subtracts a removed or replaced object from the totals.
     fn forget(&mut self, before: &Versioned) {
+        self.expiring.remove(before);
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
         for version in &before.versions {
             let epoch = version.sealed.epoch.0;
@@ -175,11 +182,15 @@ impl State {
             }
         }
         let ids = objects.iter().map(|object| object.id).collect();
-        for NewObject { id, name, labels, limit, is_template, driver, sealed, form } in objects {
+        stamp.audit_expiry(objects.iter().map(|object| object.expiry));
+        for new in objects {
+            let NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form } =
+                new;
             self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
             stamp.event(class.into(), EventAction::Create, id, name.shared());
             let mut object = Versioned::first(id, stamp.meta(), name, sealed, form);
             self.schedule_deletion(class, &mut object, 1);
+            object.change_expiry(1, expiry);
             self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
@@ -223,6 +234,7 @@ impl State {
         self.refuse_old_keys(versions.iter().map(|version| &version.sealed))?;
         let values = self.values(class);
         named_once(values, versions.iter().map(|version| version.id))?;
+        stamp.audit_expiry(versions.iter().map(|version| ExpiryChange::of_date(version.expires)));
         let rotated = versions.iter().map(|version| (version.id, version.number)).collect();
         let mut changed = Vec::new();
         for version in versions {
@@ -251,13 +263,14 @@ impl State {
         before: &Versioned,
         version: NewVersion,
     ) -> Result<Versioned, Refusal> {
-        let NewVersion { number, sealed, form, activate, canary, label, .. } = version;
+        let NewVersion { number, sealed, form, activate, canary, label, expires, .. } = version;
         before.refuse_during_round()?;
         refuse_object_template(before.is_template, &form)?;
         let mut object = before.clone();
         object.versions.push(Version { number, created_at: stamp.at, sealed, form });
         object.next = number.saturating_add(1);
         self.schedule_deletion(class, &mut object, number);
+        object.change_expiry(number, ExpiryChange::of_date(expires));
         if activate {
             self.make_current(&mut object, number);
         } else {
@@ -379,6 +392,11 @@ impl State {
         if update.expected.is_some_and(|index| index != object.meta.version_index) {
             return Err(Refusal::OutOfSequence);
         }
+        if update.expiry.date.is_some() && object.current_version().is_none() {
+            return Err(no_version(class, &object, &VersionRef::Label(VersionLabel::current())));
+        }
+        object.change_expiry(object.current(), update.expiry);
+        stamp.audit_expiry([update.expiry]);
         if let Some(labels) = update.labels {
             object.labels = labels;
         }

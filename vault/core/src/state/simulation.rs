@@ -9,6 +9,7 @@ use crate::id::TaskId;
 use crate::keys::seal::Sealed;
 use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
 use crate::secret::trash::{TrashChange, TrashStep};
 use crate::secret::{VersionLabel, VersionLimit};
@@ -111,6 +112,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
                 driver: None,
                 sealed,
                 form: Form::default(),
+                expiry: ExpiryChange::default(),
             };
             Action::Secret(SecretAction::Create(class, vec![secret]))
         }
@@ -140,6 +142,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
                     label: None,
                     expected: None,
                     form: Form::default(),
+                    expires: None,
                 }
             };
             Action::Secret(SecretAction::Rotate(class, ids.iter().map(version).collect()))
@@ -180,7 +183,13 @@ fn action(state: &State, step: &SimCommand) -> Action {
             let limit = VersionLimit::parse((*limit).into()).ok();
             Action::Secret(SecretAction::Update(
                 class,
-                UpdateObject { id: id(*n), expected: None, labels: None, limit },
+                UpdateObject {
+                    id: id(*n),
+                    expected: None,
+                    labels: None,
+                    limit,
+                    expiry: ExpiryChange::default(),
+                },
             ))
         }
         SimCommand::Reseal(n, epoch) => {

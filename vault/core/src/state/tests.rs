@@ -9,6 +9,7 @@ use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, NodeStatus, Role};
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::tests::{grant, granting, spec};
@@ -23,6 +24,7 @@ use crate::state::request::RequestId;
 mod access;
 mod canary;
 mod drill;
+mod expiry;
 mod held;
 pub(super) mod nodes;
 mod reenrollment;
@@ -59,6 +61,7 @@ pub(crate) fn new_secret(n: u8, name: &str) -> NewObject {
         driver: None,
         sealed: sealed(),
         form: Form::default(),
+        expiry: ExpiryChange::default(),
     }
 }
 
@@ -285,6 +288,7 @@ pub(crate) fn new_version(n: u8, number: u32) -> NewVersion {
         label,
         expected,
         form: Form::default(),
+        expires: None,
     }
 }
 
@@ -488,7 +492,13 @@ fn label_update_with_stale_index_is_rejected() {
         let labels = Some(labels.clone());
         Action::Secret(SecretAction::Update(
             Class::Secret,
-            UpdateObject { id: id(5), expected, labels, limit: None },
+            UpdateObject {
+                id: id(5),
+                expected,
+                labels,
+                limit: None,
+                expiry: ExpiryChange::default(),
+            },
         ))
     };
     let stale = state.run(3, at(30, update(Some(1))));

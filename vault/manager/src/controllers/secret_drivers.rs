@@ -201,7 +201,8 @@ async fn refresh(
     }
     // Make the update conditional, so that a concurrent change to the secret takes precedence.
     let expected = Some(secret.meta.version_index);
-    let next = NextVersion { reference: id.to_string(), value, expected, is_object: false };
+    let next =
+        NextVersion { reference: id.to_string(), value, expected, is_object: false, expires: None };
     manager
         .rotate_secrets(RequestContext::default(), Class::Secret, vec![next], Readers::All, None)
         .await?;

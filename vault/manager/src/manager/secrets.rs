@@ -11,6 +11,7 @@ use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::driver::Driver;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_core::state::State;
@@ -18,6 +19,7 @@ use coffer_core::state::command::{
     Action, DestroyVersion, NewObject, NewVersion, Refusal, SecretAction, UpdateObject,
 };
 use coffer_core::template::{Template, TemplateError};
+use coffer_core::time::Timestamp;
 use coffer_os::entropy;
 use ring::digest;
 
@@ -32,6 +34,7 @@ pub struct NewSecret {
     pub is_template: bool,
     /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
+    pub expiry: ExpiryChange,
     pub value: Plaintext,
     /// Whether the value is a JSON object, as returned by `fields::parse_object`.
     pub is_object: bool,
@@ -52,6 +55,7 @@ pub struct NextVersion {
     /// Whether the value is a JSON object, as returned by `fields::parse_object`.
     pub is_object: bool,
     pub expected: Option<u64>,
+    pub expires: Option<Timestamp>,
 }
 
 /// Rejects a template that does not parse, since no task could start with it. Values from every
@@ -101,8 +105,8 @@ impl Manager {
             let NewSecret { name, labels, limit, is_template, driver, .. } = draft;
             let (name, labels, limit, is_template) =
                 (name.clone(), labels.clone(), *limit, *is_template);
-            let driver = driver.clone();
-            Ok(NewObject { id, name, labels, limit, is_template, driver, sealed, form })
+            let (driver, expiry) = (driver.clone(), draft.expiry);
+            Ok(NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form })
         };
         drafts.iter().zip(&drawn).map(seal_one).collect()
     }
@@ -159,8 +163,8 @@ impl Manager {
             let seal_context = self.seal_context(class, id, number);
             let form = Form::of(id, version.is_object, &version.value)?;
             let sealed = seal(key, &seal_context, entropy::random(), &version.value);
-            let (label, expected) = (label.cloned(), version.expected);
-            Ok(NewVersion { id, number, sealed, form, activate, canary, label, expected })
+            let (label, expires, expected) = (label.cloned(), version.expires, version.expected);
+            Ok(NewVersion { id, number, sealed, form, activate, canary, label, expires, expected })
         };
         versions.iter().map(seal_one).collect()
     }
@@ -250,7 +254,7 @@ impl Manager {
             .await
     }
 
-    /// Changes the labels or the version limit of a secret or config.
+    /// Changes the labels, version limit or expiry of a secret or config.
     pub async fn update_secret(
         &self,
         context: RequestContext,

@@ -53,6 +53,7 @@ mod tests {
     use coffer_core::keys::seal::Plaintext;
     use coffer_core::name::SecretName;
     use coffer_core::secret::Class;
+    use coffer_core::secret::expiry::ExpiryChange;
     use coffer_core::state::command::Actor;
     use futures_util::FutureExt as _;
 
@@ -77,6 +78,7 @@ mod tests {
                 driver: None,
                 value: Plaintext::new(vec![0; 600_000]),
                 is_object: false,
+                expiry: ExpiryChange::default(),
             };
             Box::pin(manager.create_secrets(context.clone(), Class::Config, vec![config]))
         };

@@ -452,6 +452,7 @@ fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
             .as_ref()
             .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
         limit: update.limit.map(VersionLimit::versions),
+        expiry: super::new_value::expiry_to(update.expiry),
     }
 }
 
@@ -462,6 +463,7 @@ fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {
         expected: update.expected,
         labels: labels.transpose()?,
         limit: update.limit.map(VersionLimit::parse).transpose()?,
+        expiry: super::new_value::expiry_from(update.expiry),
     })
 }
 

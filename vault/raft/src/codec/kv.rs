@@ -9,6 +9,7 @@ use coffer_core::kv::{
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::VersionLimit;
+use coffer_core::secret::expiry::Expiry;
 use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
 use coffer_core::state::StateBuilder;
 use coffer_core::time::Timestamp;
@@ -174,18 +175,30 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
         rotation: lifecycle.rotation.as_deref().map(rotation_to),
         cas_required: lifecycle.rules.cas_required,
         delete_after_secs: lifecycle.rules.delete_after_secs,
+        expiry_dates: times(&lifecycle.expiry.dates),
+        max_age_secs: lifecycle.expiry.max_age_secs,
+        warn_secs: lifecycle.expiry.warn_secs,
         deleted: times(&lifecycle.deleted),
         destroyed: times(&lifecycle.destroyed),
     }
 }
 
 pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
-    let stored::Lifecycle { rotation, cas_required, delete_after_secs, deleted, destroyed } =
-        lifecycle;
+    let stored::Lifecycle {
+        rotation,
+        cas_required,
+        delete_after_secs,
+        deleted,
+        destroyed,
+        expiry_dates,
+        max_age_secs,
+        warn_secs,
+    } = lifecycle;
     let times = |all: BTreeMap<u32, u64>| {
         all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
     };
     let rules = WriteRules { cas_required, delete_after_secs };
     let rotation = rotation.map(rotation_from).transpose()?.map(Into::into);
-    Ok(Lifecycle { rotation, rules, deleted: times(deleted), destroyed: times(destroyed) })
+    let expiry = Expiry { dates: times(expiry_dates), max_age_secs, warn_secs };
+    Ok(Lifecycle { rotation, rules, expiry, deleted: times(deleted), destroyed: times(destroyed) })
 }

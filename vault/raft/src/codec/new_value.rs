@@ -3,9 +3,11 @@
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{VersionLabel, VersionLimit};
 use coffer_core::state::command::{NewObject, NewVersion};
+use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 
 use super::CodecError;
@@ -21,6 +23,7 @@ pub(super) fn new_object_to(object: &NewObject) -> stored::NewValue {
         is_template: object.is_template,
         driver: object.driver.as_ref().map(|driver| driver_to(None, driver)),
         fields: object.form.to_stored(),
+        expiry: expiry_to(object.expiry),
     }
 }
 
@@ -34,6 +37,7 @@ pub(super) fn new_object_from(value: stored::NewValue) -> Result<NewObject, Code
         driver: value.driver.as_ref().map(driver_from).transpose()?,
         sealed: sealed_from(value.sealed)?,
         form: form_from(value.fields)?,
+        expiry: expiry_from(value.expiry),
     })
 }
 
@@ -47,6 +51,7 @@ pub(super) fn new_version_to(version: &NewVersion) -> stored::NewVersion {
         label: version.label.as_ref().map_or_else(String::new, VersionLabel::to_string),
         expected: version.expected,
         fields: version.form.to_stored(),
+        expires: version.expires.map(Timestamp::nanos),
     }
 }
 
@@ -61,7 +66,18 @@ pub(super) fn new_version_from(version: stored::NewVersion) -> Result<NewVersion
         label: label.transpose()?,
         expected: version.expected,
         form: form_from(version.fields)?,
+        expires: version.expires.map(Timestamp::from_nanos),
     })
+}
+
+pub(super) fn expiry_to(change: ExpiryChange) -> Option<stored::ExpiryChange> {
+    let ExpiryChange { date, max_age_secs, warn_secs } = change.non_empty()?;
+    Some(stored::ExpiryChange { date: date.map(Timestamp::nanos), max_age_secs, warn_secs })
+}
+
+pub(super) fn expiry_from(change: Option<stored::ExpiryChange>) -> ExpiryChange {
+    let stored::ExpiryChange { date, max_age_secs, warn_secs } = change.unwrap_or_default();
+    ExpiryChange { date: date.map(Timestamp::from_nanos), max_age_secs, warn_secs }
 }
 
 pub(super) fn form_from(fields: Option<Vec<u8>>) -> Result<Form, CodecError> {

@@ -32,6 +32,7 @@ use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName};
 use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
 use coffer_core::service::task::{HeldVersion, Task, TaskState, TaskStatus};
@@ -165,6 +166,7 @@ fn actions() -> Vec<(&'static str, Action)> {
         driver: None,
         sealed: sealed(7),
         form: Form::default(),
+        expiry: ExpiryChange::default(),
     };
     let id = secret.id;
     let version = NewVersion {
@@ -176,9 +178,16 @@ fn actions() -> Vec<(&'static str, Action)> {
         label: Some(VersionLabel::parse("blue").unwrap()),
         expected: Some(2),
         form: Form::default(),
+        expires: None,
     };
     let limit = Some(VersionLimit::parse(3).unwrap());
-    let update = UpdateObject { id, expected: None, labels: Some(labels()), limit };
+    let update = UpdateObject {
+        id,
+        expected: None,
+        labels: Some(labels()),
+        limit,
+        expiry: ExpiryChange::default(),
+    };
     let resealed = vec![
         Resealed { what: SealedAt::Version(Class::Secret, id, 1), sealed: sealed(9) },
         Resealed { what: SealedAt::Own(Kind::ManagerToken), sealed: sealed(10) },

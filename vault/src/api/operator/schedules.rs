@@ -7,10 +7,10 @@ use coffer_core::secret::Class;
 use coffer_core::secret::rotation::{Rotation, RotationChange, Schedule, Users};
 use coffer_manager::Manager;
 use coffer_proto::v1;
-use tonic::{Request, Response};
+use tonic::Request;
 
 use super::secrets::{ChangeResult, change_response};
-use crate::api::convert::{self, HIDDEN, nanos, request_context};
+use crate::api::convert::{HIDDEN, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -61,21 +61,15 @@ pub(super) async fn change(
     Ok(change_response(daemon.manager()?.change_rotation(context, &reference, change).await?))
 }
 
-/// Builds the response to a manual rotation, which names the secrets whose job it bypassed.
-pub(super) fn rotate_response(
-    manager: &Manager,
-    numbers: Vec<u32>,
-    index: u64,
-    objects: Vec<ObjectId>,
-) -> Response<v1::RotateValuesResponse> {
-    let untested = manager.consensus().with_state(|state| {
+/// Returns the names of the secrets whose job a manual rotation bypassed.
+pub(super) fn untested(manager: &Manager, objects: &[ObjectId]) -> Vec<String> {
+    manager.consensus().with_state(|state| {
         let secrets = objects.iter().filter_map(|id| state.secrets().get(*id));
         secrets
             .filter(|secret| secret.rotation().is_some_and(|one| one.schedule.job.is_some()))
             .map(|secret| secret.name.to_string())
             .collect()
-    });
-    convert::response_for_objects(v1::RotateValuesResponse { numbers, index, untested }, objects)
+    })
 }
 
 /// Describes a schedule, without revealing services that the caller may not see.

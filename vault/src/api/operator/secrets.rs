@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 use super::{holders, schedules, transfer, trash};
 use crate::api::convert::{self, Denied, needed, request_context};
 use crate::api::errors::OrStatus as _;
+use crate::api::expiry;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
@@ -65,7 +66,7 @@ pub(in crate::api) async fn create_secrets(
         fetch_first(daemon, class, value).await?;
     }
     let draft = |value: v1::NewValue| {
-        let v1::NewValue { spec, value, version_limit, is_object } = value;
+        let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
         // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
         let spec = needed("spec", spec)?;
@@ -80,6 +81,7 @@ pub(in crate::api) async fn create_secrets(
             limit,
             is_template,
             driver,
+            expiry: expiry::parse_change(class, expiry)?,
             value,
             is_object,
         })
@@ -222,7 +224,7 @@ pub(in crate::api) async fn list_secrets(
         ranges.iter().flat_map(|prefix| rights.list_under(class, table, prefix, after.as_ref()));
     let wanted = objects.filter(|one| filters.admit(one.id, &one.folded(), &one.labels));
     let (mut page, now) = (convert::Page::of(limit), manager.now());
-    for object in wanted {
+    for object in wanted.filter(|one| filters.admit_expiry(one, now)) {
         let mut value = convert::value(&view.state, &rights, class, object);
         value.is_unreadable =
             object.current_version().is_none_or(|one| !view.state.is_readable(object, one, now));
@@ -273,12 +275,13 @@ pub(in crate::api) async fn remove_secret(
 }
 
 fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, RequestError> {
-    let v1::NewVersion { reference, value, expected, is_object } = version;
+    let v1::NewVersion { reference, value, expected, is_object, expires } = version;
     let value = parse_value(class, is_object, Plaintext::new(value))?;
     Ok(NextVersion {
         reference,
         value,
         expected: Some(expected).filter(|index| *index != 0),
+        expires: expiry::parse_date(class, expires)?,
         is_object,
     })
 }
@@ -335,10 +338,8 @@ pub(in crate::api) async fn rotate_secrets(
         if versions.is_empty() {
             guess.into_iter().for_each(GuessCharge::refund);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
-            return Ok(convert::response_for_objects(
-                v1::RotateValuesResponse { numbers, index, untested: Vec::new() },
-                compared,
-            ));
+            let response = v1::RotateValuesResponse { numbers, index, ..Default::default() };
+            return Ok(convert::response_for_objects(response, compared));
         }
     }
     let changed = match versions.first().filter(|_| merge) {
@@ -348,11 +349,24 @@ pub(in crate::api) async fn rotate_secrets(
         None => manager.rotate_secrets(context, class, versions, readers, label).await?,
     };
     guess.into_iter().for_each(GuessCharge::refund);
+    Ok(rotate_response(&manager, changed, places))
+}
+
+/// Builds the response to a rotation. `places` says which of the requested values were stored.
+fn rotate_response(
+    manager: &Manager,
+    changed: Changed,
+    places: Vec<bool>,
+) -> Response<v1::RotateValuesResponse> {
     let Changed { index, objects, numbers, .. } = changed;
+    let replaces_dated =
+        manager.consensus().with_state(|state| expiry::replaces_dated(state, &objects, &numbers));
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
-    Ok(schedules::rotate_response(&manager, numbers, index, objects))
+    let untested = schedules::untested(manager, &objects);
+    let response = v1::RotateValuesResponse { numbers, index, replaces_dated, untested };
+    convert::response_for_objects(response, objects)
 }
 
 /// Returns whether a value or a merge patch would change the current version.
@@ -423,7 +437,7 @@ pub(in crate::api) async fn update_secret(
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
     let viewing = daemon.view_for(&request);
-    let v1::UpdateValueRequest { reference, expected, labels, version_limit, same } =
+    let v1::UpdateValueRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
     if let Some(same) = same {
         // Docker's clients send back the whole object, but may only change its labels.
@@ -447,7 +461,8 @@ pub(in crate::api) async fn update_secret(
     let (context, labels, limit) = checked?;
     let manager = daemon.manager()?;
     let expected = Some(expected).filter(|index| *index != 0);
-    let change = |id| UpdateObject { id, expected, labels, limit };
+    let expiry = expiry::parse_change(class, expiry)?;
+    let change = |id| UpdateObject { id, expected, labels, limit, expiry };
     Ok(change_response(manager.update_secret(context, class, &reference, change).await?))
 }
 

@@ -16,8 +16,8 @@ pub(super) async fn list(
     daemon: &Daemon,
     request: Request<v1::ListValuesRequest>,
 ) -> Result<Response<v1::ListDeletedResponse>, Status> {
-    let (_, view, rights) = daemon.view_for(&request).await?;
-    let (state, request) = (&view.state, request.into_inner());
+    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let (state, request, now) = (&view.state, request.into_inner(), manager.now());
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
     let after = parse_cursor(&request.after);
@@ -25,7 +25,9 @@ pub(super) async fn list(
     let visible = rights.visible(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
         let Versioned { id, name, labels, .. } = &deleted.secret;
-        if !filters.admit(*id, &name.folded(), labels) {
+        if !filters.admit(*id, &name.folded(), labels)
+            || !filters.admit_expiry(&deleted.secret, now)
+        {
             continue;
         }
         let message = v1::DeletedSecret {

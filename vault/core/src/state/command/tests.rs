@@ -3,6 +3,7 @@
 use super::*;
 use crate::id::TokenId;
 use crate::node::NodeStatus;
+use crate::secret::expiry::ExpiryChange;
 use crate::secret::{Class, VersionRef};
 use crate::service::tests::{grant, granting, spec};
 use crate::state::command::{ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction};
@@ -73,6 +74,7 @@ fn new_object(n: u8) -> NewObject {
         driver: None,
         sealed: sealed(),
         form: Form::default(),
+        expiry: ExpiryChange::default(),
     }
 }
 
@@ -88,6 +90,7 @@ fn new_version(n: u8) -> NewVersion {
         label,
         expected,
         form: Form::default(),
+        expires: None,
     }
 }
 
@@ -95,7 +98,13 @@ fn new_version(n: u8) -> NewVersion {
 fn actions_list_their_objects_for_the_audit_log() {
     let node = NodeId::from(id(1));
     let destroyed = DestroyVersion { id: id(1), number: 1, is_forced: false };
-    let updated = UpdateObject { id: id(1), expected: None, labels: None, limit: None };
+    let updated = UpdateObject {
+        id: id(1),
+        expected: None,
+        labels: None,
+        limit: None,
+        expiry: ExpiryChange::default(),
+    };
     let node_updated =
         NodeUpdate { id: node, expected: None, role: None, availability: None, labels: None };
     let class = Class::Config;

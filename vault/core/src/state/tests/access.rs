@@ -23,6 +23,7 @@ use crate::access::{
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
 use crate::secret::driver::DriverName;
+use crate::secret::expiry::ExpiryChange;
 use crate::service::tests::with;
 use crate::state::command::{
     Actor, ClusterAction, KeysAction, NodeAction, NodeUpdate, SecretAction, ServiceAction,
@@ -280,7 +281,13 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
     let relabel = |id| {
         Action::Secret(SecretAction::Update(
             Class::Secret,
-            UpdateObject { id, expected: None, labels: Some(Labels::default()), limit: None },
+            UpdateObject {
+                id,
+                expected: None,
+                labels: Some(Labels::default()),
+                limit: None,
+                expiry: ExpiryChange::default(),
+            },
         ))
     };
     assert_eq!(world.error_for("dev", relabel(id_of("shop-db"))), "");
@@ -446,6 +453,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
         canary: 0,
         label: None,
         expected: None,
+        expires: None,
     };
     world.root([update(reading("shop-web", &["shop-db", "shop-conf"]))]);
     assert_eq!(

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::node::Engine;
+use crate::secret::expiry::ExpiryChange;
 use crate::service::task::HeldVersion;
 use crate::state::command::{HolderName, NewTask, SecretAction, ServiceAction};
 
@@ -289,7 +290,13 @@ fn rolled_back_version_is_held_until_nodes_catch_up() {
 fn pruning_keeps_versions_that_may_be_in_transit() {
     let mut state = with_tasks();
     let limit = Some(VersionLimit::parse(1).unwrap());
-    let update = UpdateObject { id: id(5), expected: None, labels: None, limit };
+    let update = UpdateObject {
+        id: id(5),
+        expected: None,
+        labels: None,
+        limit,
+        expiry: ExpiryChange::default(),
+    };
     state.run(5, at(30, Action::Secret(SecretAction::Update(Class::Secret, update))));
     for number in 2..=4 {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));

@@ -37,6 +37,7 @@ impl Manager {
                 reference: object.id.to_string(),
                 value: self.apply_patch(class, object, &patch.value)?,
                 is_object: true,
+                expires: patch.expires,
                 expected: Some(patch.expected.unwrap_or(index)),
             };
             match self

@@ -43,6 +43,7 @@ impl Manager {
             value,
             is_object: object.is_some(),
             expected: Some(secret.meta.version_index),
+            expires: None,
         };
         let (context, readers) = (RequestContext::default(), Readers::First(0));
         let mut sealed = self.seal_next(state, &context, Class::Secret, &[next], readers, None)?;

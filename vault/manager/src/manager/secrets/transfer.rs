@@ -77,7 +77,7 @@ impl Manager {
                 missing.push(draft);
                 continue;
             };
-            let NewSecret { name, value, is_object, is_template, .. } = draft;
+            let NewSecret { name, value, is_object, is_template, expiry, .. } = draft;
             if is_template != secret.is_template {
                 return Err(invalid(format!(
                     "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
@@ -86,7 +86,13 @@ impl Manager {
             let reference = secret.id.to_string();
             // The write is conditional, because the secret may require check-and-set.
             let expected = Some(secret.meta.version_index);
-            versions.push(NextVersion { reference, value, is_object, expected });
+            versions.push(NextVersion {
+                reference,
+                value,
+                is_object,
+                expected,
+                expires: expiry.date,
+            });
             existing.push(name);
         }
         let mut restored = Vec::new();
@@ -157,6 +163,7 @@ fn draft_of(secret: &Versioned, version: &Version, value: Plaintext) -> NewSecre
         limit: secret.limit,
         is_template: secret.is_template,
         driver: None,
+        expiry: secret.expiry_of_copy(),
         value,
         is_object: version.form.is_object(),
     }

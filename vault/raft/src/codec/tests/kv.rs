@@ -3,6 +3,7 @@
 use coffer_core::kv::{
     Key, KvAction, Mark, Mount, MountChange, MountName, Origin, Put, RulesChange,
 };
+use coffer_core::secret::expiry::Expiry;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::lifecycle::{Lifecycle, WriteRules};
 use coffer_core::secret::{Meta, Versioned};
@@ -74,6 +75,7 @@ fn mounts_and_deleted_versions_are_restored() {
     secret.versions.set_lifecycle(Lifecycle {
         rotation: None,
         rules,
+        expiry: Expiry { dates: [(1, at.plus(2))].into(), max_age_secs: 60, warn_secs: 5 },
         deleted: [(1, at.plus(1))].into(),
         destroyed: [(1, at)].into(),
     });

@@ -1,6 +1,7 @@
 //! Tests the encoding of templates, secret drivers and canary versions.
 
 use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::trash::{TrashChange, TrashStep};
 use coffer_core::state::command::{ClusterAction, SecretAction};
@@ -23,6 +24,11 @@ fn template() -> NewObject {
         driver: None,
         sealed: sealed(14),
         form: Form::default(),
+        expiry: ExpiryChange {
+            date: Some(Timestamp::from_nanos(9)),
+            max_age_secs: Some(60),
+            warn_secs: Some(0),
+        },
     }
 }
 
@@ -36,6 +42,7 @@ fn canary_version() -> NewVersion {
         label: None,
         expected: None,
         form: Form::default(),
+        expires: Some(Timestamp::from_nanos(9)),
     }
 }
 

@@ -181,6 +181,7 @@ fn write_is_rejected_during_a_canary() {
         canary: 1,
         label,
         expected,
+        expires: None,
     };
     world.root([Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))]);
     world.assert_rejects(world.put(DB, None), "canary in progress");

@@ -1,0 +1,61 @@
+//! The index of secrets that expire, which lets a health check skip those that are not due.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::{Stamp, State};
+use crate::id::ObjectId;
+use crate::secret::Versioned;
+use crate::secret::expiry::ExpiryChange;
+use crate::time::Timestamp;
+
+/// A secret whose current version has an expiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiringSecret {
+    pub name: Arc<str>,
+    pub expires_at: Timestamp,
+}
+
+/// The secrets that need a new value, in the order in which their warnings started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryTroubles {
+    pub expired: Vec<ExpiringSecret>,
+    pub expiring: Vec<ExpiringSecret>,
+}
+
+/// The secrets that expire, by the time at which their warnings start.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ExpiryIndex(OrdMap<(Timestamp, ObjectId), ExpiringSecret>);
+
+impl ExpiryIndex {
+    pub(super) fn insert(&mut self, secret: &Versioned) {
+        let Some(deadline) = secret.deadline() else { return };
+        let entry = ExpiringSecret { name: secret.name.shared(), expires_at: deadline.expires_at };
+        self.0.insert((deadline.warn_at, secret.id), entry);
+    }
+
+    pub(super) fn remove(&mut self, secret: &Versioned) {
+        let Some(deadline) = secret.deadline() else { return };
+        self.0.remove(&(deadline.warn_at, secret.id));
+    }
+}
+
+impl State {
+    /// Returns the secrets that have expired or expire soon.
+    pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
+        let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
+        let (expired, expiring) =
+            due.map(|(_, one)| one.clone()).partition(|one| one.expires_at <= now);
+        ExpiryTroubles { expired, expiring }
+    }
+}
+
+impl Stamp {
+    /// Describes the first change of expiry settings, if there is one, in the audit record.
+    pub(super) fn audit_expiry(&mut self, changes: impl IntoIterator<Item = ExpiryChange>) {
+        if let Some(change) = changes.into_iter().find_map(ExpiryChange::non_empty) {
+            self.audited = Some((String::new(), change.to_string()));
+        }
+    }
+}
