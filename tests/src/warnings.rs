@@ -41,6 +41,7 @@ const PAIR: &str = "two_managers_warn_about_their_count_and_clock_skew";
 const BUDGET: &str = "single_manager_warns_about_memory_and_key_rotation";
 const ALONE: &str = "single_manager_warns_about_backups_and_root_expiry";
 const SLOW: &str = "lagging_manager_is_reported_by_all_managers";
+const EXPIRY: &str = "secret_expiry_is_reported_until_rotated";
 const STOLEN: &str = "forged_certificate_raises_an_alarm";
 const SCHEDULES: &str = "troubled_schedules_are_reported_and_counted";
 const DEAD_WORKER: &str = "dead_worker_and_its_secret_holders_are_reported";
@@ -155,6 +156,8 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "expiring_stored_certificate_is_reported_until_replaced",
     ),
+    other("these secrets expire soon", &["CofferSecretsExpiring"], EXPIRY),
+    other("these secrets have expired", &["CofferSecretsExpired"], EXPIRY),
     other("tasks of these services keep failing", &[], SERVICES),
     other("these services have had too few running tasks", &[], SERVICES),
     other("the scheduled rotation of {name} needs attention", &["CofferRotationStuck"], SCHEDULES),

@@ -9,8 +9,10 @@ use crate::tree::{assert_none, read, rust_files};
 
 #[test]
 fn every_warning_has_a_row_with_a_test() {
-    let files = ["health.rs", "health/certificates.rs", "health/delivery.rs", "health/raft.rs"];
-    let source = files.map(|file| read(&format!("vault/core/src/{file}"))).concat();
+    let files = rust_files().into_iter().filter(|file| {
+        file.path.starts_with("vault/core/src/health") && !file.path.contains("tests")
+    });
+    let source: String = files.map(|file| file.text).collect();
     let gone = WARNINGS.iter().filter(|row| !source.contains(row.text));
     assert_none(
         "rows without a warning in health.rs",

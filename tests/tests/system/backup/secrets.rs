@@ -48,3 +48,18 @@ fn restored_cluster_can_undelete_secrets() {
     assert_eq!(as_root(&new, "secret read db"), "saved");
     daemon.stop();
 }
+
+#[test]
+fn restored_secrets_keep_their_expiry() {
+    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let _daemons = [old.start_cluster(), new.start()];
+    as_root(&old, "secret create --generate --expires 2001-01-31 --max-age 9d --warn-before 1h db");
+    let (backup, key) = (text(&save(&old, "all.age")), file(&old, "key", IDENTITY.as_bytes()));
+    as_root(&old, "secret rotate --generate --expires never db");
+    for (node, flags) in [(&old, "--only db"), (&new, "")] {
+        as_root(node, &format!("backup restore -i {key} {flags} {backup}"));
+        let shown = as_root(node, "secret inspect db -f {{.Expiry.MaxAge}},{{.Expiry.WarnAt}}");
+        assert_eq!(shown, "9d,2001-01-30T23:00:00Z");
+        assert!(as_root(node, "status --format json").contains("expired: db on 2001-01-31"));
+    }
+}

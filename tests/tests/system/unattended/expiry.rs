@@ -1,1 +1,111 @@
 //! Expiry dates and maximum ages.
+
+use coffer_tests::vault_api::Client;
+use coffer_tests::{Node, Run, cluster, wait_until};
+use serde_json::json;
+
+use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+
+const DATE: &str = "2100-01-31T00:00:00Z";
+
+/// Runs a command that reads a value from standard input.
+fn write(node: &Node, line: &str, value: &str) -> Run {
+    node.coffer_reading(&words(&format!("{line} -")), value.as_bytes())
+}
+
+fn expiry(node: &Node, name: &str, field: &str) -> String {
+    as_root(node, &format!("secret inspect {name} --format {{{{.Expiry.{field}}}}}"))
+}
+
+fn listed(node: &Node, filter: &str) -> String {
+    as_root(node, &format!("secret ls -f expires={filter} --format {{{{.Name}}}}"))
+}
+
+#[test]
+fn expired_secret_is_listed_and_still_delivered() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("plain", b"x");
+    assert!(!as_root(&node, "secret ls").contains("EXPIRES"));
+    write(&node, "secret create --expires 10d near", "x").succeeded();
+    write(&node, "secret create --max-age 90d far", "x").succeeded();
+    write(&node, "secret create --max-age 1s old", "still-valid").succeeded();
+    wait_until("the secret expires", || listed(&node, "past") == "old");
+    for (filter, names) in [("soon", "near\nold"), ("91d", "far\nnear\nold"), ("never", "plain")] {
+        assert_eq!(listed(&node, filter), names, "{filter}");
+    }
+    let table = as_root(&node, "secret ls");
+    assert!(["EXPIRES", "in 10 days", "expired "].iter().all(|it| table.contains(it)), "{table}");
+    assert!(as_root(&node, "secret inspect --pretty far").contains("Maximum age:       90d"));
+
+    assert_eq!(as_root(&node, "secret read old"), "still-valid");
+    Client::socket(&node).get("coffer/data/old").expect(200);
+    node.service("web", &["old"], "echo $(cat /run/secrets/old); sleep 99");
+    node.logs_with("web", "still-valid");
+
+    as_root(&node, "secret update --max-age none old");
+    as_root(&node, "secret update --expires never near");
+    assert_eq!(listed(&node, "any"), "far");
+    refused(node.coffer(&words("secret ls -f expires=later")), "expected soon, past");
+    refused(write(&node, "config create --expires 1d site", "x"), "configs cannot expire");
+    daemon.stop();
+}
+
+#[test]
+fn expiry_date_stays_with_its_value() {
+    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let node = &nodes[1 - cluster::leader(&[&nodes[0], &nodes[1]])];
+    write(node, "secret create --field a --expires 2099-01-01 key", "one").succeeded();
+    assert_eq!(write(node, "secret rotate --field a --expires 2100-01-31 key", "two").stderr, "");
+    assert_eq!(expiry(node, "key", "ExpiresAt"), DATE);
+    wait_until("the date is audited", || {
+        node.coffer(&words("audit --object key")).stdout.contains(&format!("expires {DATE}"))
+    });
+
+    let undated = write(node, "secret rotate key", "three");
+    assert!(undated.stderr.contains("the new one has none"), "{undated:?}");
+    assert_eq!(listed(node, "any"), "");
+    as_root(node, "secret rollback key");
+    Client::socket(node).post("coffer/data/key", &json!({"data": {"a": "four"}})).expect(200);
+    assert_eq!(listed(node, "any"), "");
+    as_root(node, "secret rollback key");
+    assert_eq!(expiry(node, "key", "ExpiresAt"), DATE);
+}
+
+#[test]
+fn expiry_survives_copy_rename_undelete_and_restart() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    write(&node, "secret create --max-age 30d key", "x").succeeded();
+    let deadline = expiry(&node, "key", "ExpiresAt");
+    for line in ["update --warn-before 40d key", "cp key copy", "mv key moved", "rm copy"] {
+        as_root(&node, &format!("secret {line}"));
+    }
+    assert_eq!(as_root(&node, "secret ls --deleted -q -f expires=never"), "");
+    as_root(&node, "secret undelete copy");
+    daemon.kill();
+    let daemon = node.start();
+    assert_eq!(expiry(&node, "copy", "Date"), deadline);
+    assert_eq!(expiry(&node, "copy", "MaxAge"), "30d");
+    let status = as_root(&node, "status --format json");
+    let named = ["copy on ", "moved on ", "key on "].map(|name| status.contains(name));
+    assert_eq!(named, [true, true, false], "{status}");
+    daemon.stop();
+}
+
+#[test]
+fn expiry_is_hidden_from_other_teams() {
+    let Some([node]) = serving_nodes() else { return };
+    let daemon = node.start_cluster();
+    let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
+    for (name, date) in [("shop-key", "1d"), ("bank-key", "1d"), ("bank-old", "2001-01-01")] {
+        write(&node, &format!("secret create --expires {date} {name}"), "x").succeeded();
+    }
+    for line in ["status", "secret ls -f expires=soon"] {
+        let shown = ann.coffer(line).assert_ok();
+        assert!(shown.contains("shop-key") && !shown.contains("bank-"), "{shown}");
+    }
+    refused(ann.coffer("secret update --expires never shop-key"), "may not");
+    daemon.stop();
+}

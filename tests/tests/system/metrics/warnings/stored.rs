@@ -1,5 +1,5 @@
-//! Tests expiry warnings for certificates stored as secrets. The test generates them, so it does
-//! not need to shift a clock.
+//! Tests expiry warnings for secrets, and for certificates stored in them. The tests choose the
+//! dates, so they do not need to shift a clock.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use coffer_tests::cluster::nodes;
 use rcgen::{CertificateParams, KeyPair};
 
 use super::{form, wait_for_warning, wait_until_cleared};
+use crate::access::people::as_root;
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -34,4 +35,20 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
     let rotate = ["secret", "rotate", "web-tls", "-"];
     nodes[1].coffer_reading(&rotate, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
     wait_until_cleared(TEXT, &watched);
+}
+
+#[test]
+fn secret_expiry_is_reported_until_rotated() {
+    const TEXTS: [&str; 2] = ["these secrets expire soon", "these secrets have expired"];
+    let Some(nodes) = nodes::<2>() else { return };
+    let all = form(&nodes, &[]);
+    let watched = [&all[0], &all[1]];
+    as_root(&nodes[0], "secret create --generate --expires 3d key");
+    wait_for_warning(TEXTS[0], &watched);
+    as_root(&nodes[1], "secret update --expires 1s key");
+    wait_for_warning(TEXTS[1], &watched);
+    as_root(&nodes[1], "secret rotate --generate --expires 90d key");
+    for text in TEXTS {
+        wait_until_cleared(text, &watched);
+    }
 }
