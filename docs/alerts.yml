@@ -104,6 +104,20 @@ groups:
         annotations:
           summary: "The root certificate expires in {{ $value | humanizeDuration }}"
           description: "Rotate it with coffer swarm ca --rotate."
+      - alert: CofferSecretsExpiring
+        expr: coffer_secrets_expiring > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} secrets expire soon"
+          description: "List them with coffer secret ls --filter expires=soon, and rotate them."
+      - alert: CofferSecretsExpired
+        expr: coffer_secrets_expired > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} secrets have expired"
+          description: "List them with coffer secret ls --filter expires=past, and rotate them."
       - alert: CofferClockWrong
         expr: abs(coffer_clock_difference_seconds) - coffer_clock_uncertainty_seconds > 1
         for: 2m
