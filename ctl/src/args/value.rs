@@ -99,6 +99,16 @@ pub(crate) enum ValueCommand {
         /// Secrets to activate, each with an optional version number or label
         #[arg(value_name = "SECRET[@VERSION]", required = true)]
         targets: Vec<String>,
+        /// Try the pending versions on N tasks per service first. If one of them fails, the
+        /// versions stay pending and the command exits with 1
+        #[arg(long, value_name = "N")]
+        canary: Option<NonZeroU8>,
+        /// Do not wait for the outcome of the canary
+        #[arg(short, long, requires = "canary")]
+        detach: bool,
+        /// Timeout for --canary
+        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
+        timeout: u64,
     },
     /// Roll back to the previous version, or abort a canary
     #[command(

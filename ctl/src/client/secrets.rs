@@ -226,10 +226,11 @@ impl Client {
         &self,
         class: Class,
         values: Vec<(String, String)>,
+        canary: u32,
     ) -> Result<(), CallError> {
         let one = |(reference, version)| v1::ActivateValue { reference, version };
         let values = values.into_iter().map(one).collect();
-        self.change(class, "Activate", v1::ActivateValuesRequest { values }).await
+        self.change(class, "Activate", v1::ActivateValuesRequest { values, canary }).await
     }
 
     /// Rolls back the objects atomically, and returns the old and new version of each.

@@ -93,7 +93,9 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
         ValueCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
         ValueCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         ValueCommand::Edit { reference } => edit::edit(host, class, &reference).await,
-        ValueCommand::Activate { targets } => change::activate(host, class, &targets).await,
+        ValueCommand::Activate { targets, canary, detach, timeout } => {
+            change::activate(host, class, &targets, canary, (!detach).then_some(timeout)).await
+        }
         ValueCommand::Rollback { wait, timeout, references } => {
             Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await
         }

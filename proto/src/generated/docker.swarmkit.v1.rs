@@ -1112,6 +1112,9 @@ pub struct HeldVersion {
     pub object: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub version: u32,
+    /// Whether the task has the version through a grant of the `standby` label.
+    #[prost(bool, tag = "310")]
+    pub is_standby: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatus {

@@ -201,7 +201,7 @@ impl Versioned {
 
     /// Makes a version current for all tasks. The old current version becomes `previous`.
     pub(crate) fn activate(&mut self, number: u32) {
-        self.canary = 0;
+        self.set_canary(0, None);
         let before = self.current();
         if before != number {
             if self.version(before).is_some() {
@@ -217,8 +217,21 @@ impl Versioned {
     }
 
     /// Lets `tasks` tasks of each service try the pending version.
-    pub(crate) fn start_canary(&mut self, tasks: u8, _now: Timestamp) {
+    pub(crate) fn start_canary(&mut self, tasks: u8, now: Timestamp) {
+        self.set_canary(tasks, Some(now));
+    }
+
+    /// Sets the number of canary tasks. Without `started_at`, the canary is as old as its version.
+    pub(crate) fn set_canary(&mut self, tasks: u8, started_at: Option<Timestamp>) {
         self.canary = tasks;
+        if self.lifecycle().canary_started_at != started_at {
+            self.change_lifecycle(|lifecycle| lifecycle.canary_started_at = started_at);
+        }
+    }
+
+    /// Returns when the running canary of `version` started.
+    pub(crate) fn canary_started_at(&self, version: &Version) -> Timestamp {
+        self.lifecycle().canary_started_at.unwrap_or(version.created_at)
     }
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.

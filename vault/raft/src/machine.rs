@@ -304,7 +304,8 @@ impl View {
         let canary = changes.find(|change| change.what == Change::CANARY);
         let is_news = !issued.is_empty() || canary.is_some() || attribution.is_some();
         if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::CLUSTER)) {
-            let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, Versioned::current);
+            let active = |one: &Versioned| one.canary_version().unwrap_or_else(|| one.current());
+            let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, active);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
                 touched.iter().map(current).collect()
             } else {

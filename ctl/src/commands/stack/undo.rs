@@ -142,7 +142,7 @@ async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Res
         }
         versions.push((id.clone(), before.to_string()));
     }
-    Ok(client.activate_versions(class, versions).await?)
+    Ok(client.activate_versions(class, versions, 0).await?)
 }
 
 async fn roll_back(client: &Client, before: &Service) -> Result<(), UndoError> {

@@ -2,7 +2,7 @@
 //!
 //! On success, each subcommand prints the names or IDs that the user passed.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU8, NonZeroU32};
 use std::time::Duration;
 
 use coffer_core::secret::Class;
@@ -28,11 +28,30 @@ pub(super) async fn remove(
         .await
 }
 
-/// Atomically activates one version of each object.
-pub(super) async fn activate(host: &Host, class: Class, targets: &[String]) -> Result<(), Failure> {
-    let parsed = targets.iter().map(|typed| parse_target(typed)).collect::<Result<_, _>>()?;
-    Client::connect(host).await?.activate_versions(class, parsed).await?;
-    print(targets)
+/// Atomically activates one version of each object, or starts a canary and waits up to `wait_ns`
+/// for its outcome.
+pub(super) async fn activate(
+    host: &Host,
+    class: Class,
+    targets: &[String],
+    canary: Option<NonZeroU8>,
+    wait_ns: Option<u64>,
+) -> Result<(), Failure> {
+    let parsed: Vec<_> =
+        targets.iter().map(|typed| parse_target(typed)).collect::<Result<_, _>>()?;
+    let client = Client::connect(host).await?;
+    client
+        .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into())
+        .await?;
+    print(targets)?;
+    let Some(timeout) = canary.and(wait_ns).map(Duration::from_nanos) else { return Ok(()) };
+    let mut tried = Vec::new();
+    for (name, _) in &parsed {
+        let found = client.inspect_secret(class, name).await?;
+        tried.extend(found.canary.map(|canary| (name.as_str(), canary.version)));
+    }
+    let goal = Goal { canary: true, holders: false };
+    Ok(Box::pin(wait::until(&client, class, &tried, goal, timeout)).await?)
 }
 
 /// Parses `NAME` or `NAME@VERSION`.

@@ -34,6 +34,8 @@ pub struct Lifecycle {
     pub rotation: Option<Arc<Rotation>>,
     pub rules: WriteRules,
     pub expiry: Expiry,
+    /// When the running canary started, if its version was already pending by then.
+    pub canary_started_at: Option<Timestamp>,
     /// When each version was or will be deleted. A deleted version keeps its value.
     pub deleted: BTreeMap<u32, Timestamp>,
     /// When each destroyed version was created.
@@ -44,6 +46,7 @@ static EMPTY: Lifecycle = Lifecycle {
     rotation: None,
     rules: WriteRules { cas_required: false, delete_after_secs: 0 },
     expiry: Expiry::NONE,
+    canary_started_at: None,
     deleted: BTreeMap::new(),
     destroyed: BTreeMap::new(),
 };

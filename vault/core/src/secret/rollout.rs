@@ -26,7 +26,7 @@ enum Verdict {
 #[derive(Debug, Default)]
 pub struct CanaryTimers(BTreeMap<(ObjectId, u32), Timestamp>);
 
-/// Verdicts grouped by class and rotation time.
+/// Verdicts grouped by class and start time.
 type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
 
 /// Returns a decision for every canary that has passed or failed by `now`.
@@ -54,7 +54,10 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<
             if verdict == Verdict::Healthy && is_early {
                 verdict = Verdict::Wait;
             }
-            together.entry((class, version.created_at)).or_default().push((key, verdict));
+            together
+                .entry((class, object.canary_started_at(version)))
+                .or_default()
+                .push((key, verdict));
         }
     }
     let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
@@ -178,7 +181,8 @@ impl Trial<'_> {
         let held = HeldVersion { object: self.object.id, version: self.version.number };
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
-            (at >= self.version.created_at).then(|| self.task_failed(service, task, error))
+            (at >= self.object.canary_started_at(self.version))
+                .then(|| self.task_failed(service, task, error))
         } else if state.has_ended() {
             (state == TaskState::Complete).then_some(Verdict::Healthy)
         } else if state < TaskState::Running {

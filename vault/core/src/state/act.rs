@@ -36,7 +36,9 @@ impl State {
             SecretAction::Rename(id, name) => self.rename_secret(stamp, id, name),
             SecretAction::Copy(source, copy) => self.copy_secret(stamp, source, *copy),
             SecretAction::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
-            SecretAction::Activate(class, targets) => self.activate_versions(stamp, class, targets),
+            SecretAction::Activate(class, targets, canary) => {
+                self.activate_versions(stamp, class, targets, canary)
+            }
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
             SecretAction::Rotation(action) => self.act_on_rotation(stamp, *action),
             SecretAction::Kv(action) => self.act_on_kv(stamp, action),

@@ -12,6 +12,23 @@ use crate::state::event::Change;
 use crate::time::Timestamp;
 use crate::words::quoted;
 
+/// Rejects a canary of a version that is not pending, or that a canary is already testing.
+pub(super) fn require_untried(
+    class: Class,
+    object: &Versioned,
+    number: u32,
+) -> Result<(), Refusal> {
+    let why = if object.pending().is_none_or(|pending| pending.number != number) {
+        "not pending, so a canary cannot test it: activate it without --canary"
+    } else if object.canary > 0 {
+        "already being tested by a canary: wait for it, or roll back to abort it"
+    } else {
+        return Ok(());
+    };
+    let (kind, name) = (class.into(), object.name.clone());
+    Err(Refusal::VersionNeeded { kind, name, number, why: why.to_owned() })
+}
+
 impl State {
     /// Returns the outcome of an object's last canary.
     pub fn canary_outcome(&self, id: ObjectId) -> Option<&CanaryOutcome> {
@@ -42,16 +59,22 @@ impl State {
         rights: &Rights,
         action: &Action,
     ) -> Vec<(ObjectId, SubjectName)> {
-        let Action::Secret(SecretAction::Rotate(class, versions)) = action else {
-            return Vec::new();
-        };
+        let (class, tried): (_, Vec<_>) =
+            if let Action::Secret(SecretAction::Rotate(class, versions)) = action {
+                let tried =
+                    versions.iter().filter(|version| version.canary > 0 && !version.activate);
+                (class, tried.map(|version| version.id).collect())
+            } else if let Action::Secret(SecretAction::Activate(class, _, 1..)) = action {
+                (class, action.objects())
+            } else {
+                return Vec::new();
+            };
         let author = |id| {
             let object = self.of_class(*class).get(id)?;
             let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
             Some((id, subjects.find(|name| self.may_write(name, *class, object, self.clock))?))
         };
-        let tried = versions.iter().filter(|version| version.canary > 0 && !version.activate);
-        tried.filter_map(|version| author(version.id)).collect()
+        tried.into_iter().filter_map(author).collect()
     }
 
     /// Returns the subject that started an object's canary, if that subject has since lost write
@@ -80,6 +103,7 @@ impl State {
     pub(super) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
         self.canary_outcome(object.id).filter(|last| {
             last.result != CanaryResult::Passed
+                && object.canary == 0
                 && last.version.saturating_add(1) == object.next
                 && object.current() < last.version
         })
@@ -128,7 +152,8 @@ impl State {
         let version =
             before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
         let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
-        let (started_at, result) = (before.version(version)?.created_at, result.clone());
+        let (started_at, result) =
+            (before.canary_started_at(before.version(version)?), result.clone());
         let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
         self.canary_authors.remove(&after.id);

@@ -64,7 +64,7 @@ impl State {
             SecretAction::Rotate(class, all) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.id))
             }
-            SecretAction::Activate(class, all) => {
+            SecretAction::Activate(class, all, _) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.0))
             }
             SecretAction::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::canaries::require_untried;
 use super::expiry::ExpiryIndex;
 use super::protect::refuse_object_template;
 use super::{Stamp, State, no_version, not_found};
@@ -275,7 +276,7 @@ impl State {
             self.make_current(&mut object, number);
         } else {
             object.tags.insert(VersionLabel::pending(), number);
-            object.canary = canary;
+            object.set_canary(canary, None);
         }
         if let Some(label) = label {
             object.tags.insert(label, number);
@@ -303,6 +304,7 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         targets: Vec<(ObjectId, VersionRef)>,
+        canary: u8,
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         named_once(values, targets.iter().map(|(id, _)| *id))?;
@@ -313,7 +315,12 @@ impl State {
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
             self.refuse_deleted(&object, number, stamp.at)?;
-            self.make_current(&mut object, number);
+            if canary == 0 {
+                self.make_current(&mut object, number);
+            } else {
+                require_untried(class, &object, number)?;
+                object.start_canary(canary, stamp.at);
+            }
             self.protect_grants(class, values.get(id)?, &object)?;
             changed.push(object);
         }

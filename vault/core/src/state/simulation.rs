@@ -150,6 +150,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
         SimCommand::Activate(n, version) => Action::Secret(SecretAction::Activate(
             class,
             vec![(id(*n), VersionRef::Number((*version).into()))],
+            0,
         )),
         SimCommand::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
         SimCommand::Destroy(n, version, is_forced) => {

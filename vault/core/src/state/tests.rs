@@ -343,7 +343,11 @@ fn pending_version_becomes_current_only_when_activated() {
         4,
         at(
             40,
-            Action::Secret(SecretAction::Activate(Class::Secret, vec![(id(5), pending.clone())])),
+            Action::Secret(SecretAction::Activate(
+                Class::Secret,
+                vec![(id(5), pending.clone())],
+                0,
+            )),
         ),
     );
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2), ("previous".to_owned(), 1)]);
@@ -351,7 +355,11 @@ fn pending_version_becomes_current_only_when_activated() {
         5,
         at(
             50,
-            Action::Secret(SecretAction::Activate(Class::Secret, vec![(id(5), pending.clone())])),
+            Action::Secret(SecretAction::Activate(
+                Class::Secret,
+                vec![(id(5), pending.clone())],
+                0,
+            )),
         ),
     );
     let (kind, name) = (ObjectKind::Secret, SecretName::parse("a").unwrap());

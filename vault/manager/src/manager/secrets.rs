@@ -220,11 +220,13 @@ impl Manager {
         context: RequestContext,
         class: Class,
         targets: Vec<(String, VersionRef)>,
+        canary: u8,
     ) -> Result<Changed, CallError> {
         let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
         let objects = self.find_values(&context, class, &references).await?;
         let targets = objects.iter().copied().zip(targets.into_iter().map(|one| one.1)).collect();
-        self.change(context, objects, Action::Secret(SecretAction::Activate(class, targets))).await
+        let action = SecretAction::Activate(class, targets, canary);
+        self.change(context, objects, Action::Secret(action)).await
     }
 
     /// Atomically makes the previous versions current again.

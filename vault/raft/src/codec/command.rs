@@ -142,7 +142,7 @@ fn secret_action_to(action: &SecretAction) -> Stored {
             class: class_to(*class),
             versions: versions.iter().map(new_version_to).collect(),
         }),
-        SecretAction::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
+        SecretAction::Activate(class, all, canary) => activate_to(*class, all, *canary),
         SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
         SecretAction::Rotation(action) => Stored::Rotation(rotation::action_to(action)),
         SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
@@ -248,12 +248,13 @@ fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
     stored::DestroyVersion { class, id, number: *number, force: *is_forced }
 }
 
-fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)]) -> stored::Activate {
+fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)], canary: u8) -> Stored {
     let target = |(id, version): &(ObjectId, VersionRef)| stored::ActivateOne {
         id: id.to_string(),
         version: version.to_string(),
     };
-    stored::Activate { class: class_to(class), targets: targets.iter().map(target).collect() }
+    let targets = targets.iter().map(target).collect();
+    Stored::Activate(stored::Activate { class: class_to(class), targets, canary: canary.into() })
 }
 
 fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
@@ -263,6 +264,7 @@ fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
     Ok(Action::Secret(SecretAction::Activate(
         class_from(activate.class)?,
         all(activate.targets, target)?,
+        super::common::canary_from(activate.canary)?,
     )))
 }
 

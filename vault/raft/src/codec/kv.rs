@@ -178,6 +178,7 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
         expiry_dates: times(&lifecycle.expiry.dates),
         max_age_secs: lifecycle.expiry.max_age_secs,
         warn_secs: lifecycle.expiry.warn_secs,
+        canary_started_at: lifecycle.canary_started_at.map(Timestamp::nanos),
         deleted: times(&lifecycle.deleted),
         destroyed: times(&lifecycle.destroyed),
     }
@@ -193,6 +194,7 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         expiry_dates,
         max_age_secs,
         warn_secs,
+        canary_started_at,
     } = lifecycle;
     let times = |all: BTreeMap<u32, u64>| {
         all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
@@ -200,5 +202,13 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
     let rules = WriteRules { cas_required, delete_after_secs };
     let rotation = rotation.map(rotation_from).transpose()?.map(Into::into);
     let expiry = Expiry { dates: times(expiry_dates), max_age_secs, warn_secs };
-    Ok(Lifecycle { rotation, rules, expiry, deleted: times(deleted), destroyed: times(destroyed) })
+    let canary_started_at = canary_started_at.map(Timestamp::from_nanos);
+    Ok(Lifecycle {
+        rotation,
+        rules,
+        expiry,
+        canary_started_at,
+        deleted: times(deleted),
+        destroyed: times(destroyed),
+    })
 }

@@ -214,6 +214,7 @@ fn actions() -> Vec<(&'static str, Action)> {
             Action::Secret(SecretAction::Activate(
                 Class::Secret,
                 vec![(id, VersionRef::Number(1))],
+                2,
             )),
         ),
         ("rollback", Action::Secret(SecretAction::Rollback(Class::Secret, vec![id]))),

@@ -389,6 +389,7 @@ pub(in crate::api) async fn activate_versions(
     request: Request<v1::ActivateValuesRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
+    let canary = u8::try_from(request.get_ref().canary).unwrap_or(u8::MAX);
     let target = |one: v1::ActivateValue| {
         let version = match one.version.as_str() {
             "" => VersionRef::Label(VersionLabel::pending()),
@@ -400,7 +401,7 @@ pub(in crate::api) async fn activate_versions(
         .and_then(|values| values.into_iter().map(target).collect());
     let (context, targets) = context.and_then(|context| Ok((context, targets?)))?;
     let manager = daemon.manager()?;
-    Ok(change_response(manager.activate_versions(context, class, targets).await?))
+    Ok(change_response(manager.activate_versions(context, class, targets, canary).await?))
 }
 
 pub(in crate::api) async fn rollback_secrets(

@@ -57,8 +57,9 @@ pub enum SecretAction {
     /// Adds new versions to several objects atomically, so tasks see either all of the new versions
     /// or none of them.
     Rotate(Class, Vec<NewVersion>),
-    /// Activates the versions atomically.
-    Activate(Class, Vec<(ObjectId, VersionRef)>),
+    /// Activates the versions atomically or, unless the number is 0, starts a canary with that many
+    /// tasks per service.
+    Activate(Class, Vec<(ObjectId, VersionRef)>, u8),
     /// Atomically aborts each object's canary or, if there is none, makes its `previous` version
     /// current.
     Rollback(Class, Vec<ObjectId>),
@@ -229,7 +230,7 @@ impl SecretAction {
         match self {
             Self::Create(_, objects) => objects.iter().map(|object| object.id).collect(),
             Self::Rotate(_, versions) => versions.iter().map(|version| version.id).collect(),
-            Self::Activate(_, targets) => targets.iter().map(|(id, _)| *id).collect(),
+            Self::Activate(_, targets, _) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
             Self::Rotation(action) => vec![action.secret()],
             Self::Kv(action) => action.objects(),

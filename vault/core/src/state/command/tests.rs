@@ -116,7 +116,7 @@ fn actions_list_their_objects_for_the_audit_log() {
             Action::Secret(SecretAction::Rotate(class, vec![new_version(1), new_version(2)])),
             &[1, 2],
         ),
-        (Action::Secret(SecretAction::Activate(class, targets.into())), &[1, 2]),
+        (Action::Secret(SecretAction::Activate(class, targets.into(), 0)), &[1, 2]),
         (Action::Secret(SecretAction::Rollback(class, vec![id(1), id(2)])), &[1, 2]),
         (Action::Secret(SecretAction::Remove(class, id(1))), &[1]),
         (Action::Secret(SecretAction::DestroyVersion(class, destroyed)), &[1]),

@@ -466,7 +466,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
             Class::Secret,
             vec![NewVersion { number: 3, ..version }],
         )),
-        Action::Secret(SecretAction::Activate(Class::Secret, vec![(id, VersionRef::Number(1))])),
+        Action::Secret(SecretAction::Activate(Class::Secret, vec![(id, VersionRef::Number(1))], 0)),
         Action::Secret(SecretAction::Rollback(Class::Secret, vec![id])),
     ] {
         let refused = world.error_for("dev", action.clone());

@@ -68,7 +68,7 @@ fn warning_starts_ahead_of_the_earlier_deadline() {
 fn deadline_follows_the_current_version() {
     let mut state = with_expiry(dated(200));
     let pending = NewVersion { activate: false, expires: Some(day(300)), ..new_version(5, 3) };
-    let activate = SecretAction::Activate(Class::Secret, vec![(id(5), VersionRef::Number(3))]);
+    let activate = SecretAction::Activate(Class::Secret, vec![(id(5), VersionRef::Number(3))], 0);
     let rollback = || Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
     for (today, action, expected) in [
         (101, rotate(vec![new_version(5, 2)]), None),

@@ -76,6 +76,7 @@ fn mounts_and_deleted_versions_are_restored() {
         rotation: None,
         rules,
         expiry: Expiry { dates: [(1, at.plus(2))].into(), max_age_secs: 60, warn_secs: 5 },
+        canary_started_at: Some(at),
         deleted: [(1, at.plus(1))].into(),
         destroyed: [(1, at)].into(),
     });

@@ -49,7 +49,7 @@ fn start_task() -> (TaskId, Action) {
 fn breaking_changes_are_rejected_and_name_visible_services() {
     let mut world = with_fields();
     world.root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
-    let first = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))]);
+    let first = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
     let back = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
     for (action, why) in [
         (write(3, B), "version 3 has no field \"a\""),

@@ -137,7 +137,8 @@ fn granted_secret_keeps_a_readable_version() {
     }
     assert_eq!(world.state.secrets().len(), 2);
     world.assert_rejects(roll_back(), "is deleted");
-    let activate = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))]);
+    let activate =
+        SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
     world.assert_rejects(Action::Secret(activate), "is deleted");
 }
 
