@@ -186,6 +186,7 @@ fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
             .map(|held| swarmkit::HeldVersion {
                 object: held.object.to_string(),
                 version: held.version,
+                is_standby: held.is_standby,
             })
             .collect(),
         coffer_seen: report.seen,

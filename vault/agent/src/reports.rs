@@ -279,7 +279,7 @@ mod tests {
             (&[full + 1, full + 1, 0], &[1, 2]),
         ] {
             let report = |(number, held): (u8, &usize)| {
-                let one = HeldVersion { object: ObjectId::from_entropy([1; 17]), version: 1 };
+                let one = HeldVersion::new(ObjectId::from_entropy([1; 17]), 1);
                 let (task, held) = (TaskId::from_entropy([number; 17]), Some(vec![one; *held]));
                 let status = status(TaskState::Running, "", None);
                 TaskReport { task, status, held, seen: 0 }

@@ -120,8 +120,13 @@ impl Job {
         let sets = versions.certificates.iter().map(HeldCertificate::previous);
         let former_certificates =
             task_files::certificate_files(&self.spec, Some(facts), own, sets).unwrap_or_default();
-        let source =
-            Source { task: self.task, service: facts.service, files: secrets, former_certificates };
+        let source = Source {
+            task: self.task,
+            service: facts.service,
+            files: secrets,
+            standby_files: task_files::standby_files(&self.spec),
+            former_certificates,
+        };
         volumes.publish(&facts.service_name, source);
     }
 
@@ -144,7 +149,7 @@ impl Job {
                 versions
                     .certificates
                     .iter()
-                    .map(|one| HeldVersion { object, version: one.current.version }),
+                    .map(|one| HeldVersion::new(object, one.current.version)),
             );
             self.setup.delivery.opens().gaps((self.task, facts.service), &held, reason);
         }

@@ -1,6 +1,9 @@
 //! Derives the names, owners and contents of a task's files from its grants. The `delivery` module
 //! makes them available to the task.
 
+use std::collections::BTreeSet;
+
+use coffer_core::id::ObjectId;
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::Facts;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
@@ -128,6 +131,12 @@ fn file_name(position: usize, grant: &Grant) -> String {
     grant.name_in_directory().map_or_else(|| format!("{position}-{last}"), str::to_owned)
 }
 
+/// Returns the object and the file name of each grant of `standby`.
+pub(super) fn standby_files(spec: &TaskSpec) -> BTreeSet<(ObjectId, String)> {
+    let grants = spec.grants.iter().enumerate().filter(|(_, grant)| grant.is_standby());
+    grants.map(|(position, grant)| (grant.object, file_name(position, grant))).collect()
+}
+
 fn directory(class: Class) -> &'static str {
     if class.is_secret() { SECRETS } else { CONFIGS }
 }
@@ -164,7 +173,6 @@ fn file(
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::id::ObjectId;
     use coffer_core::name::{SecretName, Target};
     use coffer_core::secret::{VersionLabel, VersionRef};
     use coffer_core::service::Purpose;

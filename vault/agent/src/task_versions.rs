@@ -124,8 +124,8 @@ impl TaskVersions {
 
     /// Returns the distinct versions currently in the task's files.
     pub(super) fn held(&self) -> Vec<HeldVersion> {
-        let keys = self.files.iter().filter_map(|file| file.key(file.shown));
-        let held = keys.map(|key| HeldVersion { object: key.object, version: key.version });
+        let files = self.files.iter().filter(|file| file.grant.is_file());
+        let held = files.filter_map(|file| Some(file.grant.held(file.shown?)));
         held.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

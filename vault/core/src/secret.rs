@@ -170,6 +170,9 @@ impl Versioned {
     pub fn resolve(&self, reference: &VersionRef) -> Option<&Version> {
         match reference {
             VersionRef::Number(number) => self.version(*number),
+            VersionRef::Label(label) if *label == VersionLabel::standby() => {
+                self.version(self.standby())
+            }
             VersionRef::Label(label) => self.version(self.tags.get(label)?),
         }
     }
@@ -187,6 +190,13 @@ impl Versioned {
     /// Returns the version that is waiting to be activated.
     pub fn pending(&self) -> Option<&Version> {
         self.version(self.tags.get(&VersionLabel::pending())?)
+    }
+
+    /// Returns the number of the version that must be accepted besides the current one: `pending`,
+    /// else `previous`, else `current`.
+    pub fn standby(&self) -> u32 {
+        let labels = [VersionLabel::pending(), VersionLabel::previous()];
+        labels.iter().find_map(|label| self.tags.get(label)).unwrap_or_else(|| self.current())
     }
 
     /// Returns the number of the version that canary tasks read instead of the current one.
@@ -250,6 +260,9 @@ impl Versioned {
             before.tags.iter().filter(|(label, number)| self.tags.get(label) != Some(*number));
         for (label, number) in gone {
             moves.insert(Move { label: label.clone(), number, index });
+        }
+        if before.standby() != self.standby() {
+            moves.insert(Move { label: VersionLabel::standby(), number: before.standby(), index });
         }
         moves.retain(|one| self.version(one.number).is_some());
         self.versions.set_moves(moves);

@@ -266,11 +266,15 @@ pub(super) fn value_with_versions(
     let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let (statuses, now) = (state.version_statuses(object), clock::now().max(state.clock()));
+    // Every object has a standby version, so show the label only where it is in use.
+    let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
     let labels = |number| {
         let status = statuses.iter().find(|one| one.number == number);
         let deleted = status.filter(|one| !one.is_readable(now)).map(|_| "(deleted)".to_owned());
         let canary = Some(format!("canary={}", object.canary)).filter(|_| tried == Some(number));
-        object.labels_of(number).map(VersionLabel::to_string).chain(canary).chain(deleted).collect()
+        let standby = (has_standby && object.standby() == number).then(VersionLabel::standby);
+        let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
+        labels.chain(canary).chain(deleted).collect()
     };
     let version = |version: &Version| v1::Version {
         number: version.number,

@@ -100,9 +100,13 @@ pub(super) async fn until(
 fn done_text(found: &v1::Value, goal: Goal) -> String {
     let version = found.current;
     let others = found.holders.iter().filter(|holder| holder.version != version);
+    let has_standby = found.versions.iter().flat_map(|one| &one.labels).any(|one| one == "standby");
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
         0 => format!("every holder has v{version}"),
+        others if has_standby => format!(
+            "v{version} is rolled out; other versions are held only as standby or pinned ({others})"
+        ),
         fixed => format!(
             "v{version} is rolled out, except to holders pinned to another version ({fixed})"
         ),

@@ -135,21 +135,22 @@ mod pairs {
     }
 }
 
-/// Stores each version as `[ID, number]`.
+/// Stores each version as `[ID, number, is_standby]`.
 mod versions {
     use serde::de::Error as _;
 
     use super::{Deserialize, Deserializer, HeldVersion, ObjectId, Serializer};
 
     pub(super) fn serialize<S: Serializer>(all: &[HeldVersion], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(all.iter().map(|one| (one.object.as_str(), one.version)))
+        to.collect_seq(all.iter().map(|one| (one.object.as_str(), one.version, one.is_standby)))
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(
         from: D,
     ) -> Result<Vec<HeldVersion>, D::Error> {
-        let parse = |(id, version): (String, u32)| {
-            Ok(HeldVersion { object: ObjectId::parse(&id).map_err(D::Error::custom)?, version })
+        let parse = |(id, version, is_standby): (String, u32, bool)| {
+            let object = ObjectId::parse(&id).map_err(D::Error::custom)?;
+            Ok(HeldVersion { object, version, is_standby })
         };
         Vec::deserialize(from)?.into_iter().map(parse).collect()
     }
@@ -160,7 +161,11 @@ mod tests {
     use super::*;
 
     fn version(version: u32) -> Vec<HeldVersion> {
-        vec![HeldVersion { object: ObjectId::from_entropy([1; 17]), version }]
+        vec![HeldVersion {
+            object: ObjectId::from_entropy([1; 17]),
+            version,
+            is_standby: version == 3,
+        }]
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub struct Source {
     pub task: TaskId,
     pub service: ServiceId,
     pub files: Vec<File>,
+    /// The object and name of each file that follows the `standby` label.
+    pub standby_files: BTreeSet<(ObjectId, String)>,
     /// The previous files of each certificate, for a unit that was starting during a renewal.
     pub former_certificates: Vec<File>,
 }
@@ -38,17 +40,17 @@ pub(super) struct Volume {
     revisions: VecDeque<BTreeMap<(u64, u64), OpenDetails>>,
 }
 
-fn version_of(file: &File) -> Option<HeldVersion> {
-    Some(HeldVersion {
-        object: ObjectId::parse(&file.object).ok()?,
-        version: file.version.try_into().ok()?,
-    })
-}
-
 impl Source {
     /// Returns the files' versions, sorted.
     pub(super) fn held(&self) -> Vec<HeldVersion> {
-        self.files.iter().filter_map(version_of).collect::<BTreeSet<_>>().into_iter().collect()
+        let held = self.files.iter().filter_map(|file| self.version_of(file));
+        held.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn version_of(&self, file: &File) -> Option<HeldVersion> {
+        let object = ObjectId::parse(&file.object).ok()?;
+        let is_standby = self.standby_files.contains(&(object, file.name.as_str().to_owned()));
+        Some(HeldVersion { object, version: file.version.try_into().ok()?, is_standby })
     }
 
     /// Returns a file and the versions it was built from. A template may include any of the task's
@@ -56,7 +58,7 @@ impl Source {
     pub(super) fn credential(&self, id: &str) -> Option<(&File, Vec<HeldVersion>)> {
         let file = self.files.iter().find(|file| self.has_id(file, id))?;
         if file.inputs_hash == 0 || self.is_certificate(file) {
-            return Some((file, vec![version_of(file)?]));
+            return Some((file, vec![self.version_of(file)?]));
         }
         let mut held = self.held();
         held.retain(|held| held.object != self.service.object());
@@ -71,7 +73,7 @@ impl Source {
     ) -> Option<(&File, Vec<HeldVersion>)> {
         let mut files = self.files.iter().chain(&self.former_certificates);
         let file = files.find(|file| file.version == version && self.has_id(file, id))?;
-        Some((file, vec![version_of(file)?]))
+        Some((file, vec![self.version_of(file)?]))
     }
 
     pub(super) fn is_certificate(&self, file: &File) -> bool {
@@ -87,7 +89,7 @@ impl Source {
 
     /// Returns the audit record for opening one of the files.
     pub(super) fn open_of(&self, file: &File) -> Option<OpenDetails> {
-        Some(OpenDetails::new(self.task, self.service, version_of(file)?))
+        Some(OpenDetails::new(self.task, self.service, self.version_of(file)?))
     }
 
     /// Records that the audit log may be missing opens through the volume.

@@ -15,6 +15,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         task: TaskId::from_entropy([task; 17]),
         service,
         files,
+        standby_files: BTreeSet::new(),
         former_certificates: Vec::new(),
     }
 }

@@ -178,7 +178,7 @@ impl Trial<'_> {
         let goes_on = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
             || state == TaskState::Complete && goes_on;
-        let held = HeldVersion { object: self.object.id, version: self.version.number };
+        let held = HeldVersion::new(self.object.id, self.version.number);
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
             (at >= self.object.canary_started_at(self.version))
@@ -204,7 +204,7 @@ impl Trial<'_> {
         };
         let is_behind = |consumer: &Consumer| {
             consumer.on_rotation == OnRotation::Restart
-                && consumer.held.iter().any(|its| its.object == held.object)
+                && consumer.held.iter().any(|its| its.object == held.object && !its.is_standby)
                 && !consumer.held.contains(&held)
         };
         match &one.restart {

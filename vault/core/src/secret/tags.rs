@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// A version label: `current`, `previous`, `pending`, or a user-defined name.
+/// A version label: `current`, `previous`, `pending`, `standby`, or a user-defined name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionLabel(Text);
 
@@ -17,6 +17,7 @@ enum Text {
     Current,
     Previous,
     Pending,
+    Standby,
     /// A user-defined label.
     Custom(Box<str>),
 }
@@ -49,6 +50,11 @@ impl VersionLabel {
         Self(Text::Pending)
     }
 
+    /// Returns the `standby` label. It is never stored: `Versioned::standby` computes it.
+    pub fn standby() -> Self {
+        Self(Text::Standby)
+    }
+
     /// Parses a label, including the reserved ones.
     pub fn parse(text: &str) -> Result<Self, VersionLabelError> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -56,7 +62,7 @@ impl VersionLabel {
         if text.len() > NAME_BYTES_MAX || is_number || !text.bytes().all(fits) {
             return Err(VersionLabelError::Form);
         }
-        let reserved = [Self::current(), Self::previous(), Self::pending()];
+        let reserved = [Self::current(), Self::previous(), Self::pending(), Self::standby()];
         let known = reserved.into_iter().find(|label| label.as_str() == text);
         Ok(known.unwrap_or_else(|| Self(Text::Custom(text.into()))))
     }
@@ -66,7 +72,7 @@ impl VersionLabel {
         let label = Self::parse(text)?;
         match label.0 {
             Text::Custom(_) => Ok(label),
-            Text::Current | Text::Previous | Text::Pending => {
+            Text::Current | Text::Previous | Text::Pending | Text::Standby => {
                 Err(VersionLabelError::Reserved(label))
             }
         }
@@ -77,6 +83,7 @@ impl VersionLabel {
             Text::Current => "current",
             Text::Previous => "previous",
             Text::Pending => "pending",
+            Text::Standby => "standby",
             Text::Custom(text) => text,
         }
     }
@@ -190,6 +197,7 @@ mod tests {
             ("current", true, false),
             ("previous", true, false),
             ("pending", true, false),
+            ("standby", true, false),
             ("", false, false),
             ("12", false, false),
             ("a b", false, false),

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::{ObjectId, TaskId};
-use crate::secret::Class;
 use crate::secret::fields::FieldDigest;
+use crate::secret::{Class, VersionLabel, VersionRef};
 pub use crate::service::task::Facts;
-use crate::service::task::TaskState;
+use crate::service::task::{HeldVersion, TaskState};
 use crate::service::{Grant, TaskSpec};
 
 /// One version of a secret or config, or one field of that version.
@@ -24,6 +24,21 @@ impl Grant {
     /// Returns the key of the value that this grant delivers at a version.
     pub fn key(&self, version: u32) -> ValueKey {
         ValueKey { class: self.class, object: self.object, version, field: self.field_digest() }
+    }
+
+    /// Returns whether the grant follows the `standby` label.
+    pub fn is_standby(&self) -> bool {
+        self.version == VersionRef::Label(VersionLabel::standby())
+    }
+
+    /// Describes a version that is held through this grant.
+    pub fn held(&self, version: u32) -> HeldVersion {
+        HeldVersion { object: self.object, version, is_standby: self.is_standby() }
+    }
+
+    /// Returns whether a held version may have come from this grant.
+    pub(crate) fn delivers(&self, held: &HeldVersion) -> bool {
+        self.held(held.version) == *held
     }
 
     pub fn field_digest(&self) -> Option<FieldDigest> {

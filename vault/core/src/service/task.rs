@@ -159,6 +159,26 @@ pub struct Claim {
 pub struct HeldVersion {
     pub object: ObjectId,
     pub version: u32,
+    /// Whether the version is held through a grant of `standby`. An activation swaps `current` and
+    /// `standby`, so the numbers alone do not show whether a holder of both has caught up.
+    pub is_standby: bool,
+}
+
+impl HeldVersion {
+    /// Describes a version that is not held as `standby`.
+    pub fn new(object: ObjectId, version: u32) -> Self {
+        Self { object, version, is_standby: false }
+    }
+
+    /// Groups a sorted list by version. A version appears twice if it is also held as `standby`.
+    pub fn grouped(all: &[Self]) -> impl Iterator<Item = &[Self]> {
+        all.chunk_by(|a, b| (a.object, a.version) == (b.object, b.version))
+    }
+
+    /// Returns each version in a sorted list once.
+    pub fn distinct(all: &[Self]) -> impl Iterator<Item = &Self> {
+        Self::grouped(all).filter_map(<[Self]>::first)
+    }
 }
 
 /// A task as stored in the cluster state.

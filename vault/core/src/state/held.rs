@@ -51,9 +51,7 @@ impl State {
     /// Returns the versions that a new task is currently expected to receive.
     pub(crate) fn initial_versions(&self, spec: &TaskSpec) -> Vec<HeldVersion> {
         let files = spec.grants.iter().filter(|grant| grant.is_file());
-        let held = files.filter_map(|grant| {
-            Some(HeldVersion { object: grant.object, version: self.version_of(grant)? })
-        });
+        let held = files.filter_map(|grant| Some(grant.held(self.version_of(grant)?)));
         ordered(held)
     }
 
@@ -154,7 +152,7 @@ impl State {
         }
         // A task that has not started yet receives the versions that it was created with.
         let begins = is_new && stays;
-        let held = task.held.iter().filter(|held| begins && held.object == grant.object);
+        let held = task.held.iter().filter(|held| begins && grant.delivers(held));
         held.map(|held| held.version).next()
     }
 
@@ -166,7 +164,7 @@ impl State {
     }
 
     fn version_on_engine(&self, task: &Task, grant: &Grant) -> Option<u32> {
-        let held = task.held.iter().filter(|held| held.object == grant.object);
+        let held = task.held.iter().filter(|held| grant.delivers(held));
         let mut held = held.map(|held| held.version).peekable();
         let first = held.peek().copied();
         let now = self.version_of(grant);
@@ -175,13 +173,21 @@ impl State {
 
     /// Returns the pending version if this task was chosen to test it in a canary. Job tasks are
     /// never chosen, because their work cannot be undone.
+    ///
+    /// A chosen task gets the current version as `standby`, as it will after the activation.
+    /// Otherwise it would reject the key that all other tasks still use.
     fn tried_by(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
+        let current = VersionRef::Label(VersionLabel::current());
+        let is_current = |one: &Grant| one.object == object.id && one.version == current;
+        let has_current =
+            || self.task_spec(task).is_some_and(|spec| spec.grants.iter().any(is_current));
         let is_among_first = object.canary > 0
             && self.services.get(task.service.object()).is_some_and(|of| !of.spec.is_job())
-            && grant.version == VersionRef::Label(VersionLabel::current())
+            && (is_current(grant) || grant.is_standby() && has_current())
             && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
-        object.pending().filter(|_| is_among_first).map(|version| version.number)
+        let pending = object.pending().filter(|_| is_among_first)?;
+        Some(if grant.is_standby() { object.current() } else { pending.number })
     }
 
     /// Returns a task's position in the canary order, based on its slot or, for a global service,
@@ -217,8 +223,10 @@ impl State {
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
         let is_tried = |held: &HeldVersion| {
-            self.any_value(held.object)
-                .is_some_and(|one| one.canary_version() == Some(held.version))
+            !held.is_standby
+                && self
+                    .any_value(held.object)
+                    .is_some_and(|one| one.canary_version() == Some(held.version))
         };
         let rank = |task: &Arc<Task>| {
             let used = self.volume_report(task.node).and_then(|report| report.volume(&name));
@@ -292,7 +300,7 @@ impl State {
         }
         let mut needed = self.pins(object);
         needed.extend(self.holders(object.id).map(|holder| holder.version));
-        needed.extend(self.consumed_versions(object.id));
+        needed.extend(self.consumed_versions(object.id).map(|held| held.version));
         let versions_in_transit = self.versions_in_transit(object);
 
         object.drop_old(limit, |number| {
@@ -317,7 +325,7 @@ impl State {
 
     /// Returns whether a task may have received another version since its node last reported. This
     /// is never true for tasks on a Docker Engine.
-    fn may_hold_unreported(&self, task: &Task) -> bool {
+    pub(super) fn may_hold_unreported(&self, task: &Task) -> bool {
         !task.status.state.has_ended() && !self.is_on_engine(task)
     }
 
@@ -346,12 +354,24 @@ impl State {
         })
     }
 
+    /// Returns the log index at which a label that the service follows, other than `standby`, last
+    /// left a version that matches. A task that has not seen that index may hold the version.
+    pub(super) fn last_move(
+        &self,
+        object: &Versioned,
+        service: ServiceId,
+        matches: impl Fn(u32) -> bool,
+    ) -> u64 {
+        let moves = self.moves_followed(object, service);
+        let moves = moves.filter(|one| matches(one.number) && one.label != VersionLabel::standby());
+        moves.map(|one| one.index).max().unwrap_or(0)
+    }
+
     /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
     /// label that the task follows has pointed to that version since the task's node last reported.
     fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
-        let moves = self.moves_followed(object, service).filter(|one| one.number == number);
-        let until = moves.map(|one| one.index).max().unwrap_or(0);
-        let held = HeldVersion { object: object.id, version: number };
+        let until = self.last_move(object, service, |moved| moved == number);
+        let held = HeldVersion::new(object.id, number);
         let tasks = self.tasks.of_service(service).filter(|task| {
             let is_over = task.status.state.has_ended();
             let is_unsaid = self.may_hold_unreported(task) && task.seen < until;
@@ -360,7 +380,7 @@ impl State {
         u64::try_from(tasks.count()).unwrap_or(u64::MAX)
     }
 
-    /// Rejects destroying a version that tasks hold or may hold.
+    /// Rejects destroying a version that tasks hold or may hold, except as `standby`.
     pub(super) fn refuse_held(
         &self,
         class: Class,
@@ -374,7 +394,10 @@ impl State {
             .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
             .collect();
         if holders.is_empty() {
-            if !self.consumed_versions(object.id).any(|version| version == number) {
+            if !self
+                .consumed_versions(object.id)
+                .any(|held| *held == HeldVersion::new(object.id, number))
+            {
                 return Ok(());
             }
             let (kind, name) = (class.into(), object.name.clone());

@@ -78,24 +78,39 @@ impl fmt::Display for Lag {
 impl Service {
     /// Returns whether this service is supposed to have the given version, either because one of
     /// its grants resolves to it or because a canary is testing it.
-    pub(super) fn expects(&self, object: &Versioned, version: u32) -> bool {
+    pub(super) fn expects(&self, object: &Versioned, held: &HeldVersion) -> bool {
+        let version = held.version;
         let current = VersionRef::Label(VersionLabel::current());
-        let mut grants = self.spec.task.grants.iter().filter(|grant| grant.object == object.id);
+        let mut grants = self.spec.task.grants.iter().filter(|grant| grant.delivers(held));
         grants.any(|grant| {
             object.resolve(&grant.version).is_some_and(|one| one.number == version)
                 || grant.version == current && object.canary_version() == Some(version)
+                || held.is_standby && object.canary > 0 && object.current() == version
         })
     }
 }
 
-/// Returns whether a holder's version is outdated. `service` is `None` if the holder's service was
-/// removed.
-fn is_outdated(service: Option<&Service>, object: &Versioned, version: u32) -> bool {
-    version != object.current() && !service.is_some_and(|one| one.expects(object, version))
+/// Returns whether a holder has the current version or, as `standby`, the standby version.
+fn is_latest(object: &Versioned, held: &HeldVersion) -> bool {
+    held.version == if held.is_standby { object.standby() } else { object.current() }
 }
 
-fn versions_of(held: &[HeldVersion], object: ObjectId) -> impl Iterator<Item = u32> {
-    held.iter().filter(move |held| held.object == object).map(|held| held.version)
+/// Returns whether a holder's version is outdated. `service` is `None` if the holder's service was
+/// removed.
+fn is_outdated(service: Option<&Service>, object: &Versioned, held: &[HeldVersion]) -> bool {
+    held.iter().any(|held| {
+        !is_latest(object, held) && !service.is_some_and(|one| one.expects(object, held))
+    })
+}
+
+/// Returns each held version of an object, with its entries in `held`.
+fn versions_of(
+    held: &[HeldVersion],
+    object: ObjectId,
+) -> impl Iterator<Item = (u32, &[HeldVersion])> {
+    HeldVersion::grouped(held).filter_map(move |same| {
+        Some((same.first().filter(|held| held.object == object)?.version, same))
+    })
 }
 
 impl State {
@@ -111,15 +126,21 @@ impl State {
         let tasks = services.flat_map(|service| self.tasks.of_service(service));
         let of_tasks = tasks.flat_map(|task| {
             versions_of(&task.held, object.id)
-                .map(|version| self.task_holding(task, object, version))
+                .map(|(version, held)| self.task_holding(task, object, version, held))
         });
         of_tasks.chain(self.consumer_holdings(object)).collect()
     }
 
-    fn task_holding(&self, task: &Task, object: &Versioned, version: u32) -> Holding {
+    fn task_holding(
+        &self,
+        task: &Task,
+        object: &Versioned,
+        version: u32,
+        held: &[HeldVersion],
+    ) -> Holding {
         let service = self.services.get(task.service.object()).map(AsRef::as_ref);
         let is_pinned = self.task_spec(task).is_some_and(|spec| spec.follow == Follow::Pinned);
-        let lag = is_outdated(service, object, version).then(|| match self.is_ready(task.node) {
+        let lag = is_outdated(service, object, held).then(|| match self.is_ready(task.node) {
             false => Lag::NodeDown,
             true if is_pinned => Lag::Pinned,
             true => Lag::Delivering,
@@ -128,8 +149,7 @@ impl State {
         let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
         let service = self.holder_name(task.service);
         let reported = self.volume_report(task.node).and_then(|report| report.volume(&service));
-        let is_stale =
-            reported.is_some_and(|one| one.predates(HeldVersion { object: object.id, version }));
+        let is_stale = reported.is_some_and(|one| held.iter().any(|held| one.predates(*held)));
         let lag = lag.or_else(|| is_stale.then_some(Lag::Unconfirmed));
         Holding { version, kind, name: task.name(&service), service, node: task.node, lag }
     }
@@ -139,13 +159,15 @@ impl State {
         let mut holdings = Vec::new();
         for (node, one, consumer) in self.consumers_holding(object.id) {
             let service = self.service_named(&one.volume);
-            holdings.extend(versions_of(&consumer.held, object.id).map(|version| Holding {
-                version,
-                kind: consumer.kind,
-                service: one.volume.clone(),
-                name: consumer.name.clone(),
-                node,
-                lag: is_outdated(service, object, version).then(|| self.lag(node, one, consumer)),
+            holdings.extend(versions_of(&consumer.held, object.id).map(|(version, held)| {
+                Holding {
+                    version,
+                    kind: consumer.kind,
+                    service: one.volume.clone(),
+                    name: consumer.name.clone(),
+                    node,
+                    lag: is_outdated(service, object, held).then(|| self.lag(node, one, consumer)),
+                }
             }));
         }
         holdings
@@ -162,8 +184,9 @@ impl State {
     }
 
     /// Returns the versions of an object that containers and units hold.
-    pub(super) fn consumed_versions(&self, object: ObjectId) -> impl Iterator<Item = u32> {
-        self.consumers_holding(object).flat_map(move |(.., one)| versions_of(&one.held, object))
+    pub(super) fn consumed_versions(&self, object: ObjectId) -> impl Iterator<Item = &HeldVersion> {
+        let held = self.consumers_holding(object).flat_map(|(.., one)| &one.held);
+        held.filter(move |held| held.object == object)
     }
 
     fn lag(&self, node: NodeId, one: &VolumeUse, consumer: &Consumer) -> Lag {
@@ -262,9 +285,8 @@ impl State {
         };
         let of_consumers = self.volume_reports().flat_map(|(_, report)| report.held());
         let held = self.tasks.iter().flat_map(|task| &task.held).chain(of_consumers);
-        let old = held.filter(|held| {
-            self.any_value(held.object).is_some_and(|one| one.current() != held.version)
-        });
+        let old = held
+            .filter(|held| self.any_value(held.object).is_some_and(|one| !is_latest(one, held)));
         for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
             if self.has_lasting_lag(object, now) {
                 troubles.lagging.push((class, object.name.to_string()));

@@ -17,6 +17,7 @@ use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryResult;
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::service::Grant;
 use crate::state::command::{
     DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
     UpdateObject,
@@ -294,9 +295,18 @@ impl State {
     /// Returns the numbers of the object's versions that service grants refer to, either directly
     /// or through a version label.
     pub(super) fn pins(&self, object: &Versioned) -> BTreeSet<u32> {
-        let grants = self.services_granted(object.id).flat_map(|service| &service.spec.task.grants);
-        let grants = grants.filter(|grant| grant.object == object.id);
+        let grants = self.grants_of(object.id);
         grants.filter_map(|grant| Some(object.resolve(&grant.version)?.number)).collect()
+    }
+
+    fn grants_of(&self, id: ObjectId) -> impl Iterator<Item = &Grant> {
+        let grants = self.services_granted(id).flat_map(|service| &service.spec.task.grants);
+        grants.filter(move |grant| grant.object == id)
+    }
+
+    /// Returns whether a service or volume follows an object's `standby` label.
+    pub fn is_standby_granted(&self, id: ObjectId) -> bool {
+        self.grants_of(id).any(Grant::is_standby)
     }
 
     pub(super) fn activate_versions(
@@ -368,11 +378,15 @@ impl State {
         if object.version(number).is_none() {
             return Err(no_version(class, &object, &VersionRef::Number(number)));
         }
+        let needs_it = |grant: &Grant| {
+            !grant.is_standby()
+                && object.resolve(&grant.version).is_some_and(|one| one.number == number)
+        };
         let needed = if object.current() == number {
             Some("the current version: activate another version first".to_owned())
         } else if object.canary > 0 && object.pending().is_some_and(|one| one.number == number) {
             Some("being tested by a canary: roll back to abort the canary first".to_owned())
-        } else if self.pins(&object).contains(&number) {
+        } else if self.grants_of(id).any(needs_it) {
             Some("granted to a service by number or label".to_owned())
         } else {
             None
@@ -384,7 +398,13 @@ impl State {
         if !is_forced {
             self.refuse_held(class, &object, number)?;
         }
+        self.unlabel_deleted(&mut object);
         object.destroy(number);
+        let before = self.values(class).get(id)?;
+        if before.standby() == number && self.is_standby_granted(id) {
+            self.refuse_deleted(before, object.standby(), stamp.at)?;
+            self.protect_grants(class, before, &object)?;
+        }
         self.put(stamp, class, vec![object]);
         Ok(Outcome::Done)
     }

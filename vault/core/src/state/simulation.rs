@@ -176,7 +176,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
             let versions = state.secrets().get(id(*secret)).map_or(&[][..], |one| &one.versions);
             let mut numbers = versions.iter().map(|version| version.number);
             let version = if *newest { numbers.next_back() } else { numbers.next() };
-            let held = version.map(|version| HeldVersion { object: id(*secret), version });
+            let held = version.map(|version| HeldVersion::new(id(*secret), version));
             report(*n, TaskState::Running, Some(held.into_iter().collect()), state.index())
         }
         SimCommand::End(n) => report(*n, TaskState::Failed, None, 0),
@@ -265,7 +265,7 @@ fn invariant_holder_counts_match_tasks(state: &State) {
     for secret in state.secrets().iter() {
         let holders: Vec<_> = state.holders(secret.id).collect();
         for Holder { version, service, tasks } in &holders {
-            let held = HeldVersion { object: secret.id, version: *version };
+            let held = HeldVersion::new(secret.id, *version);
             let found = state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
             assert_eq!(u64::try_from(found.count()).unwrap(), *tasks, "{held:?}");
         }

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::Holder;
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
-use crate::service::task::Task;
+use crate::service::task::{HeldVersion, Task};
 
 /// All tasks, indexed by ID, service and node.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +73,9 @@ impl Tasks {
         if before.as_ref().map(|before| &before.held) == Some(&task.held) {
             return;
         }
-        for key in task.held.iter().map(|held| (held.object, held.version, task.service)) {
+        for key in
+            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        {
             let count = self.held.entry(key).or_default();
             *count = count.saturating_add(1);
         }
@@ -84,7 +86,9 @@ impl Tasks {
 
     /// Decrements the holder count of each version that a removed or replaced task held.
     fn release_held(&mut self, task: &Task) {
-        for key in task.held.iter().map(|held| (held.object, held.version, task.service)) {
+        for key in
+            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
                 0 => self.held.remove(&key),
                 left => self.held.insert(key, left),

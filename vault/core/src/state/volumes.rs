@@ -123,7 +123,7 @@ impl State {
         let Some(service) = self.service_named(&one.volume) else { return false };
         let is_expected = |held: &HeldVersion| {
             let object = self.any_value(held.object);
-            object.is_some_and(|object| service.expects(object, held.version))
+            object.is_some_and(|object| service.expects(object, held))
         };
         // Certificates are exempt, because each node may have its own.
         one.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)

@@ -87,13 +87,15 @@ pub(super) fn held_to(held: &[HeldVersion]) -> Vec<stored::Held> {
     let one = |held: &HeldVersion| stored::Held {
         object: held.object.to_string(),
         version: held.version,
+        is_standby: held.is_standby,
     };
     held.iter().map(one).collect()
 }
 
 pub(super) fn held_from(held: Vec<stored::Held>) -> Result<Vec<HeldVersion>, CodecError> {
     let one = |held: stored::Held| {
-        Ok(HeldVersion { object: ObjectId::parse(&held.object)?, version: held.version })
+        let stored::Held { object, version, is_standby } = held;
+        Ok(HeldVersion { object: ObjectId::parse(&object)?, version, is_standby })
     };
     held.into_iter().map(one).collect()
 }

@@ -350,7 +350,7 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
     let held = update.coffer_held.into_iter().map(|held| {
         let object = ObjectId::parse(&held.object);
         let object = object.map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
-        Ok(HeldVersion { object, version: held.version })
+        Ok(HeldVersion { object, version: held.version, is_standby: held.is_standby })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
     let exit_code = status.container.as_ref().map(|container| container.exit_code);

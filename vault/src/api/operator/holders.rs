@@ -105,7 +105,7 @@ pub(super) fn held_versions(
         let (id, name) = (held.object.to_string(), name.unwrap_or_default().to_owned());
         v1::HeldVersion { id, name, version: held.version }
     };
-    held.iter().map(describe).collect()
+    HeldVersion::distinct(held).map(describe).collect()
 }
 
 /// Describes the containers and units of a volume.

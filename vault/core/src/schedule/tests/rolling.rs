@@ -451,7 +451,7 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         exit_code: None,
         container: None,
     };
-    let held = Some(vec![HeldVersion { object, version: 2 }]);
+    let held = Some(vec![HeldVersion::new(object, 2)]);
     let reports = vec![TaskReport { task: own, status, held, seen }];
     bench.apply(23 * SECOND, Action::Service(ServiceAction::ReportTasks(id, reports)));
     let gone = DestroyVersion { id: object, number: 3, is_forced: false };

@@ -96,10 +96,22 @@ impl State {
     /// Makes a version current. A deleted version does not become `previous`, because a grant may
     /// follow that label.
     pub(in crate::state) fn make_current(&self, object: &mut Versioned, number: u32) {
+        self.unlabel_deleted(object);
         if self.refuse_deleted(object, object.current(), self.clock).is_err() {
             object.tags.remove(&VersionLabel::current());
         }
         object.activate(number);
+    }
+
+    /// Removes `previous` from a deleted version, so that a grant of `standby` cannot fall back to
+    /// it.
+    pub(in crate::state) fn unlabel_deleted(&self, object: &mut Versioned) {
+        let Some(previous) = object.tags.get(&VersionLabel::previous()) else { return };
+        if self.refuse_deleted(object, previous, self.clock).is_err()
+            && self.is_standby_granted(object.id)
+        {
+            object.tags.remove(&VersionLabel::previous());
+        }
     }
 
     /// Sets the time at which a new version is deleted, if the object's rules limit its lifetime.

@@ -20,7 +20,7 @@ pub(super) fn node() -> NodeId {
 }
 
 pub(super) fn held(n: u8, version: u32) -> HeldVersion {
-    HeldVersion { object: id(n), version }
+    HeldVersion::new(id(n), version)
 }
 
 /// Builds a report from a node that has seen no value changes.

@@ -77,7 +77,7 @@ fn rollback_to_removed_secret_fails_without_blocking_updates() {
     let mut state = with_service(Follow::default());
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare.clone())));
-    let held = HeldVersion { object: id(5), version: 1 };
+    let held = HeldVersion::new(id(5), 1);
     let task = state.tasks().iter().next().unwrap();
     assert_eq!(state.task_spec(task).unwrap().grants.len(), 1, "the task keeps its original spec");
     assert_eq!(task.held, [held]);

@@ -10,7 +10,11 @@ use super::*;
 
 pub(super) fn held() -> Vec<HeldVersion> {
     [(4, 2), (4, 3), (9, 1)]
-        .map(|(n, version)| HeldVersion { object: ObjectId::from_entropy([n; 17]), version })
+        .map(|(n, version)| HeldVersion {
+            object: ObjectId::from_entropy([n; 17]),
+            version,
+            is_standby: version > 1,
+        })
         .into()
 }
 
