@@ -203,6 +203,9 @@ impl Job {
                 None
             }
         };
+        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
+            volumes.until_use_is_reported(&facts.service_name).await;
+        }
         self.report(versions);
         signal_to_send
     }

@@ -106,7 +106,7 @@ pub struct Volumes {
     inner: Mutex<Inner>,
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
     showing: Mutex<()>,
-    /// Notified when a local task publishes its files.
+    /// Notified when a local task publishes its files, or the managers accept a report.
     published: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
@@ -140,6 +140,8 @@ struct Inner {
     /// Tasks that are starting, with their services.
     starting: BTreeMap<TaskId, String>,
     ledger: Ledger,
+    /// The volumes that are certain to be listed in the managers' copy of this node's report.
+    reported: BTreeSet<String>,
     /// How many times each unit has loaded a credential.
     loads_counted: BTreeMap<String, u64>,
     /// Set when a mount is refused, and cleared once the containers have been checked.

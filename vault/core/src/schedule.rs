@@ -258,9 +258,13 @@ impl<'a> Planner<'a> {
         let (mut staying, mut is_ending) = (Vec::new(), false);
         for task in slot.live() {
             match self.eligibility_for(service, task.node) {
-                NodeEligibility::Gone => self.push(TaskChange::Orphan(task.id)),
+                NodeEligibility::Gone if !self.state.is_awaited_by_rotation(task) => {
+                    self.push(TaskChange::Orphan(task.id))
+                }
                 // Mark the task for shutdown, so that the node stops it if it comes back.
-                NodeEligibility::Lost => self.desire(task, TaskState::Shutdown),
+                NodeEligibility::Gone | NodeEligibility::Lost => {
+                    self.desire(task, TaskState::Shutdown)
+                }
                 NodeEligibility::Draining => {
                     self.desire(task, TaskState::Shutdown);
                     is_ending = true;
@@ -377,7 +381,7 @@ impl<'a> Planner<'a> {
         let is_gone = || eligibility(node, None, self.now) == NodeEligibility::Gone;
         if task.status.state.has_ended() {
             self.push(TaskChange::Forget(task.id));
-        } else if is_gone() {
+        } else if is_gone() && !self.state.is_awaited_by_rotation(task) {
             self.push(TaskChange::Orphan(task.id));
         } else {
             self.desire(task, TaskState::Remove);

@@ -55,3 +55,17 @@ async fn mount_waits_only_if_a_task_may_start() {
         assert_eq!(begun.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn task_waits_until_a_first_unit_is_reported() {
+    let folder = coffer_testkit::folder();
+    let volumes = volumes_in(folder.path());
+    let waits =
+        async || timeout_at(Instant::now(), volumes.until_use_is_reported("web")).await.is_err();
+    assert!(!waits().await);
+    let load = ledger::Record { name: "web".into(), ..ledger::Record::default() };
+    volumes.inner.lock().ledger.loads.insert(("web.service".into(), "db".into()), load);
+    assert!(waits().await);
+    volumes.inner.lock().reported.insert("web".into());
+    assert!(!waits().await);
+}

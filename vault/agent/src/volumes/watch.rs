@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::Record;
 use super::survey::{Survey, TrackedConsumer};
-use super::{RESTART_SETTLE, Volumes, containers, units};
+use super::{Inner, RESTART_SETTLE, Volumes, containers, units};
 use crate::reports::RoleReceiver;
 
 /// Changes within this window are handled as one batch.
@@ -85,6 +85,19 @@ pub(crate) async fn watch(
             }
             Some(Ok((volume, outcome))) = watcher.restarts.join_next() => watcher.finish(&volume, outcome),
         }
+    }
+}
+
+impl Volumes {
+    /// Waits until the managers know that a volume is in use, if it is. A task calls this before it
+    /// reports new versions, or the old ones would look unused although a unit just loaded them.
+    pub(crate) async fn until_use_is_reported(&self, name: &str) {
+        let is_known = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
+            let is_mounted = ledger.shown.contains_key(name) && volumes.contains_key(name);
+            reported.contains(name)
+                || !is_mounted && ledger.loads.values().all(|load| load.name != name)
+        };
+        timeout(WORKER_CALL_MAX, self.filled(name, is_known)).await.ok();
     }
 }
 
@@ -173,6 +186,7 @@ impl Watcher {
             return Some(Vec::new());
         }
         self.sent = None;
+        self.volumes.inner.lock().reported.retain(|name| report.volume(name).is_some());
         let role = self.roles.borrow_and_update().clone()?;
         let answer = tokio::select! {
             answer = timeout(WORKER_CALL_MAX, role.report_volumes(&report)) => answer.ok()?,
@@ -181,6 +195,9 @@ impl Watcher {
         };
         let turns =
             answer.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
+        self.volumes.inner.lock().reported =
+            report.volumes.iter().map(|one| one.volume.clone()).collect();
+        self.volumes.published.notify_waiters();
         self.sent = Some((report, Instant::now()));
         Some(turns)
     }
