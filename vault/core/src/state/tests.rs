@@ -32,6 +32,7 @@ mod renewals;
 mod rights;
 mod roots;
 mod services;
+mod standby;
 mod tokens;
 mod volumes;
 

@@ -268,6 +268,35 @@ fn import_respects_numbers_grants_and_mount_rules() {
     world.assert_rejects(destroyed, "web");
 }
 
+/// Returns an action that adds a pending version.
+fn pending(number: u32) -> Action {
+    rotate(vec![NewVersion { id: id_of(DB), activate: false, ..new_version(0, number) }])
+}
+
+#[test]
+fn standby_never_falls_back_to_a_deleted_version() {
+    let mut world = World::with_versions(2);
+    let standby =
+        Grant { version: VersionRef::parse("standby").unwrap(), ..grant(id_of(DB), DB, "db") };
+    let verifier = || create(granting("web", vec![standby.clone()]));
+    world.root([world.mark(Mark::Delete, 1)]);
+    world.assert_rejects(verifier(), "undelete");
+    let one = DestroyVersion { id: id_of(DB), number: 3, is_forced: false };
+    let destroy = Action::Secret(SecretAction::DestroyVersion(Class::Secret, one));
+    world.root([pending(3), verifier(), destroy]);
+    assert_eq!((world.state.version_of(&standby), world.readable()), (Some(2), vec![2]));
+}
+
+#[test]
+fn canary_of_a_pending_version_records_its_author() {
+    let mut world = World::with_versions(1);
+    world.root([pending(2)]);
+    let start = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(2))], 1);
+    world.by("dev", Action::Secret(start.clone())).unwrap();
+    assert!(world.state.canary_author(id_of(DB)).is_some());
+    world.assert_rejects(Action::Secret(start), "already being tested");
+}
+
 #[test]
 fn deleted_version_does_not_become_previous() {
     let mut world = World::with_versions(2);
