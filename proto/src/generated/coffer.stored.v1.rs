@@ -588,6 +588,8 @@ pub struct Activate {
     pub class: u32,
     #[prost(message, repeated, tag = "2")]
     pub targets: ::prost::alloc::vec::Vec<ActivateOne>,
+    #[prost(uint32, tag = "310")]
+    pub canary: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ActivateOne {
@@ -1265,6 +1267,8 @@ pub struct Held {
     pub object: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub version: u32,
+    #[prost(bool, tag = "310")]
+    pub is_standby: bool,
 }
 /// A value encrypted with a data key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2559,6 +2563,9 @@ pub struct Lifecycle {
     pub max_age_secs: u32,
     #[prost(uint32, tag = "332")]
     pub warn_secs: u32,
+    /// When the running canary started, if its version was already pending by then.
+    #[prost(uint64, optional, tag = "310")]
+    pub canary_started_at: ::core::option::Option<u64>,
     /// When each version was or will be deleted.
     #[prost(btree_map = "uint32, uint64", tag = "3")]
     pub deleted: ::prost::alloc::collections::BTreeMap<u32, u64>,

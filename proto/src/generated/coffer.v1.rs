@@ -4006,6 +4006,9 @@ pub struct ActivateValue {
 pub struct ActivateValuesRequest {
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<ActivateValue>,
+    /// If not 0, this many tasks of each service try the versions first. They must be pending.
+    #[prost(uint32, tag = "310")]
+    pub canary: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackValuesRequest {

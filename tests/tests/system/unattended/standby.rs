@@ -1,1 +1,193 @@
 //! The `standby` label, and rounds that wait for holders.
+
+use std::time::Duration;
+
+use coffer_tests::engine::Engine;
+use coffer_tests::wait::holds_for;
+use coffer_tests::{Node, Run, cluster, wait_until};
+
+use crate::end_to_end::clean_root::Machine;
+use crate::engine::consumers::{docker, remove, wait_for_consumers};
+use crate::engine::volumes::node_beside;
+
+const BOTH: &str = "--secret source=key,target=current --secret source=key@standby,target=standby";
+const SCHEDULED: &str = "secret create key --generate --rotate-every 30d";
+const START: &str = "secret rotate key --generate";
+
+/// A script that prints `current` and `standby` at startup and on each SIGHUP.
+const SHOW: &str = r#"show() { echo "has $(cat /run/secrets/current) $(cat /run/secrets/standby)"; }
+trap show HUP; trap exit TERM; show
+while :; do sleep 1 & wait; done"#;
+
+/// A host on which a test can run `coffer`.
+trait Host {
+    fn attempt(&self, line: &str) -> Run;
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let run = self.attempt(line);
+        assert_eq!(run.code, Some(0), "{line}: {run:?}");
+        run.stdout
+    }
+
+    /// Returns the number of finished rounds, the step and the trouble.
+    fn progress(&self) -> String {
+        let format = "{{.Rotation.Rounds}}/{{.Rotation.Step}}/{{.Rotation.Trouble}}";
+        self.attempt(&format!("secret inspect key --format {format}")).stdout
+    }
+
+    #[track_caller]
+    fn reaches(&self, progress: &str) {
+        wait_until(progress, || self.progress().starts_with(progress));
+    }
+
+    fn labels(&self) -> String {
+        self.ok("secret versions --format {{.Version}}:{{.Labels}} key")
+    }
+}
+
+impl Host for Node {
+    fn attempt(&self, line: &str) -> Run {
+        self.coffer(&line.split(' ').collect::<Vec<_>>())
+    }
+}
+
+impl Host for Machine {
+    fn attempt(&self, line: &str) -> Run {
+        self.try_run(&format!("coffer {line}"))
+    }
+}
+
+/// Creates a service that has both labels, and waits until it has printed them.
+fn verifier(node: &Node, name: &str, flags: &str) {
+    let create = format!("service create -d --name {name} --update-monitor 100ms {BOTH} {flags}");
+    let args: Vec<_> = create.split(' ').chain(["--", "sh", "-c", SHOW]).collect();
+    node.coffer(&args).assert_ok();
+    node.logs_with(name, "has ");
+}
+
+#[test]
+fn tasks_notice_when_current_and_standby_swap() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("key", b"one");
+    verifier(&node, "live", "--secret-signal SIGHUP");
+    verifier(&node, "restarted", "--secret-update restart");
+    let all_have = |pair| ["live", "restarted"].map(|name| node.logs_with(name, pair));
+    all_have("has one one");
+    assert_eq!(node.ok("secret versions --format {{.Holders}} key"), "2\n");
+    node.coffer_reading(&["secret", "rotate", "--activate=false", "key", "-"], b"two").assert_ok();
+    all_have("has one two");
+    assert_eq!(node.labels(), "2:pending,standby\n1:current\n");
+    assert!(node.attempt("secret activate --canary 1 key@1").stderr.contains("not pending"));
+    let activated = node.attempt("secret activate --canary 1 key");
+    assert!(activated.stderr.contains("the canary passed; v2 is current"), "{activated:?}");
+    all_have("has two one");
+    assert_eq!(node.ok("secret read key@standby"), "one");
+    let back = node.attempt("secret rollback --wait key");
+    assert!(back.stderr.contains("held only as standby"), "{back:?}");
+    node.ok("secret destroy -y --version 2 key");
+    assert_eq!(node.labels(), "1:current,standby\n");
+    daemon.stop();
+}
+
+#[test]
+fn round_waits_for_a_pinned_service_without_tasks() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.ok(SCHEDULED);
+    node.ok(
+        "service create -d --name old --replicas 0 --secret key --secret-update pinned -- true",
+    );
+    node.ok(START);
+    node.reaches("1/idle");
+    node.ok(START);
+    node.reaches("1/waiting/service old is pinned to @1");
+    assert_eq!(node.labels(), "2:current\n1:previous,standby\n");
+    node.ok("service update -d --secret-rm key --secret-add key old");
+    node.reaches("2/idle");
+    assert_eq!(node.labels(), "3:current\n2:previous,standby\n");
+    daemon.stop();
+}
+
+#[test]
+fn round_waits_for_a_node_that_is_down() {
+    let Some([manager, worker]) = cluster::nodes() else { return };
+    let (daemon, lost) = (manager.start_cluster(), worker.start());
+    let id = cluster::add_worker(&worker, &manager);
+    manager.ok(SCHEDULED);
+    verifier(&manager, "web", &format!("--secret-signal SIGHUP --constraint node.id=={id}"));
+    manager.ok(START);
+    manager.reaches("1/idle");
+    let read = |name| manager.ok(&format!("secret read {name}"));
+    manager.logs_with("web", &format!("has {} {}", read("key@2"), read("key@1")));
+
+    // The task keeps both versions, but misses that they are swapped again.
+    lost.kill();
+    manager.ok("secret rollback key");
+    manager.ok(START);
+    manager.reaches("1/waiting/a task of web on ");
+    assert!(manager.progress().contains("coffer node rm"));
+    let returned = worker.start();
+    manager.reaches("2/idle");
+    returned.stop();
+    daemon.stop();
+}
+
+#[test]
+fn round_waits_for_a_container_to_be_signaled() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    let daemon = node.start_cluster();
+    node.ok(SCHEDULED);
+    node.ok(&format!("volume create shop {BOTH}"));
+    let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
+    let run = ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
+    docker(&engine, &[&run[..], &[mount, "box:1", "sh", "-c", SHOW]].concat()).assert_ok();
+    wait_for_consumers(&node, "web key@1 signal\n");
+    wait_until("the container handles signals", || {
+        !docker(&engine, &["logs", "web"]).stdout.is_empty()
+    });
+    node.ok(&format!("{START} --wait"));
+    let pair = format!("has {} {}", node.ok("secret read key@2"), node.ok("secret read key@1"));
+    wait_until("the swap is signaled", || docker(&engine, &["logs", "web"]).stdout.contains(&pair));
+
+    docker(&engine, &["pause", "web"]).assert_ok();
+    node.ok("secret rollback key");
+    node.ok(START);
+    node.reaches("1/waiting");
+    wait_until("the container lags", || node.ok("secret inspect key").contains("container web on"));
+    holds_for("the round waits", Duration::from_secs(2), || node.progress().starts_with("1/wait"));
+    docker(&engine, &["unpause", "web"]).assert_ok();
+    node.reaches("2/idle");
+    remove(&engine, &["web"]);
+    daemon.stop();
+}
+
+#[test]
+fn round_waits_for_a_unit_at_both_steps() {
+    let Some(machine) = Machine::for_test() else { return };
+    machine.run("apt-get install -y /media/coffer.deb && coffer swarm init");
+    machine.ok(SCHEDULED);
+    machine.ok(&format!("volume create shop {BOTH}"));
+    let loads = ["current", "standby"]
+        .map(|id| format!("-p LoadCredential={id}:/run/coffer/credentials.sock"));
+    machine
+        .run(&format!("systemd-run --unit=shop -p Type=exec {} sleep infinity", loads.join(" ")));
+    let restart = || {
+        wait_until("the volume is up to date", || {
+            !machine.ok("secret inspect key").contains("volume shop on")
+        });
+        machine.run("systemctl restart shop");
+    };
+    machine.ok(START);
+    machine.reaches("0/testing/unit shop.service on ");
+    restart();
+    machine.reaches("1/idle");
+    machine.ok(START);
+    machine.reaches("1/waiting/unit shop.service on ");
+    restart();
+    machine.reaches("1/testing/unit shop.service on ");
+    machine.run("systemctl stop shop");
+    machine.reaches("2/idle");
+}
