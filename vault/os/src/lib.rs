@@ -9,6 +9,7 @@ pub mod disk_space;
 pub mod entropy;
 pub mod error_chain;
 pub mod fail_stop;
+pub mod filter;
 pub mod login_user;
 pub mod oom;
 pub mod pace;

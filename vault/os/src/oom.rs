@@ -18,6 +18,11 @@ pub fn unprotect() -> io::Result<()> {
     if is_protected()? { fs::write(SCORE, "0") } else { Ok(()) }
 }
 
+/// Removes the OOM protection that a child inherited from this process.
+pub fn unprotect_child(pid: u32) -> io::Result<()> {
+    if is_protected()? { fs::write(format!("/proc/{pid}/oom_score_adj"), "0") } else { Ok(()) }
+}
+
 fn is_protected() -> io::Result<bool> {
     Ok(fs::read_to_string(SCORE)?.starts_with('-'))
 }
