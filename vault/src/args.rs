@@ -2,12 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
 use coffer_audit::Sink;
 use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
+use coffer_manager::unlock_command::UnlockCommand;
+use coffer_os::filter::Filter;
 use coffer_runner::NetworkPool;
 use rustls::pki_types::ServerName;
 
@@ -134,6 +137,15 @@ pub struct Args {
     #[arg(long, env = "COFFERD_AUDIT_JOURNAL", value_parser = FalseyValueParser::new())]
     pub audit_journal: bool,
 
+    /// Absolute path of a program that lets this manager unlock itself while autolock is on. It is
+    /// run with the argument `encrypt` or `decrypt`, from standard input to standard output
+    #[arg(long, env = "COFFERD_UNLOCK_COMMAND", value_name = "PROGRAM", value_parser = parse_program)]
+    pub unlock_command: Option<PathBuf>,
+
+    /// How often to test that --unlock-command would unlock this manager
+    #[arg(long, env = "COFFERD_UNLOCK_TEST_INTERVAL", value_name = "DURATION", default_value = "24h", value_parser = parse_interval)]
+    pub unlock_test_interval: Duration,
+
     /// Loopback address for serving health, readiness and metrics over plain HTTP. Disabled if not
     /// set
     #[arg(long, env = "COFFERD_METRICS_ADDR", value_name = "IP:PORT", value_parser = metrics::parse_addr)]
@@ -232,6 +244,11 @@ impl Args {
         }
     }
 
+    pub(crate) fn unlock_command(&self, is_rootless: bool) -> Option<UnlockCommand> {
+        let filter = Filter { program: self.unlock_command.clone()?, is_rootless };
+        Some(UnlockCommand::new(filter, self.unlock_test_interval))
+    }
+
     /// Returns this host's overrides for the API port.
     pub(crate) fn api(&self) -> HostOverride {
         let files = || {
@@ -240,6 +257,18 @@ impl Args {
         };
         HostOverride { addr: self.api_addr, names: self.api_name.clone(), files: files() }
     }
+}
+
+fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
+    let path = text.starts_with('/').then(|| PathBuf::from(text));
+    path.ok_or("expected the absolute path of a program, without arguments")
+}
+
+fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+    let in_unit = |(unit, secs)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(secs);
+    let secs = [('s', 1), ('m', 60), ('h', 3_600), ('d', DAY_SECS)].into_iter().find_map(in_unit);
+    let secs = secs.filter(|secs| (1..=365 * DAY_SECS).contains(secs));
+    secs.map(Duration::from_secs).ok_or("expected a duration from 1s to 365d, such as 90m or 24h")
 }
 
 fn parse_name(text: &str) -> Result<String, &'static str> {

@@ -1,5 +1,6 @@
 //! This node's daemon. It starts outside any cluster, and becomes a manager with `swarm init`.
 
+mod auto_unlock;
 mod description;
 mod force_new_cluster;
 pub mod join;

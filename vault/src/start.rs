@@ -208,6 +208,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
+    let unlocking = daemon.start_auto_unlock();
     let (draining, drained) = oneshot::channel();
     let ending = ShutdownNotifier { systemd, draining };
     let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(stop_signal));
@@ -226,6 +227,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     if let Some(serving) = metrics {
         serving.stop().await;
     }
+    daemon.stop_auto_unlock(unlocking).await;
     daemon.shutdown().await;
     opens.end();
     std::fs::remove_file(run_dir.socket()).ok();
@@ -264,6 +266,7 @@ fn config(
     volumes: Option<Arc<Volumes>>,
 ) -> Config {
     let audit = args.audit();
+    let unlock_command = args.unlock_command(is_rootless).map(Arc::new);
     let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
     let ports = ports.filter(|port| *port != 0).collect();
     let confiner = Confiner::of_machine(&args.run_dir, args.tasks_memory, ports);
@@ -286,6 +289,7 @@ fn config(
             space,
             audit,
             meters: Arc::default(),
+            unlock_command,
             log: log::Options { segment_bytes: args.log_segment_bytes, ..log::Options::default() },
         },
         is_rootless,

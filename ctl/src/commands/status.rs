@@ -57,10 +57,11 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
         }]
     };
     if status.locked {
-        return urgent(
+        let locked = urgent(
             "this manager is locked",
             "unlock it with the cluster's unlock key: coffer swarm unlock",
         );
+        return [locked, status.warnings.clone()].concat();
     }
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         return urgent(
@@ -205,7 +206,9 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             ),
         ));
     }
-    if status.autolock {
+    if status.unlocks_itself {
+        lines.push(("Autolock", "on: this manager unlocks itself after a restart".to_owned()));
+    } else if status.autolock {
         lines.push(("Autolock", "on: a restarted manager needs the unlock key".to_owned()));
     }
     lines

@@ -89,6 +89,7 @@ fn config(node: usize) -> Config {
         space: Space::watch(PathBuf::from("/")).expect("the root directory exists"),
         log,
         meters: Arc::default(),
+        unlock_command: None,
         audit: coffer_audit::Settings::default(),
     };
     let addr = stage().addr(node);

@@ -73,6 +73,7 @@ fn format_1_state_directory_is_fully_readable() {
             space,
             log,
             meters: Arc::default(),
+            unlock_command: None,
             audit: coffer_audit::Settings::default(),
         };
         let manager = Manager::open(state_dir.folder(), limits).await.unwrap().unwrap();

@@ -6,6 +6,7 @@ mod expiry;
 mod raft;
 mod rotation;
 mod topic;
+pub mod unlock;
 mod webhook;
 
 use std::collections::BTreeMap;
@@ -113,6 +114,7 @@ pub struct Facts {
     /// Whether autolock is on. If it is, an unresponsive manager may be waiting for the unlock key.
     pub has_autolock: bool,
     pub is_unlock_key_pending: bool,
+    pub unlock: unlock::UnlockFacts,
     /// When the cluster was created.
     pub founded_secs: u64,
     /// The node named in a forged certificate, if a peer presented one that no manager had issued.
@@ -188,6 +190,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     raft::managers(facts, &mut all);
     raft::membership(&facts.membership_view, &mut all);
     raft::unlock_key(facts, &mut all);
+    unlock::missing_commands(facts, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
@@ -215,6 +218,7 @@ pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     resources(facts, &mut all);
     forged(facts, &mut all);
+    unlock::own_command(facts, &mut all);
     audit_sinks(facts, &mut all);
     api(&facts.hostname, &facts.api, &mut all);
     all

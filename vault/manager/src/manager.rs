@@ -10,6 +10,7 @@ pub mod clocks;
 pub mod controller_status;
 mod crl;
 pub mod disk_lock;
+pub mod enrollment;
 mod external;
 mod files;
 mod growth;
@@ -34,6 +35,7 @@ mod services;
 pub mod stored_certificates;
 mod tokens;
 mod turns;
+pub mod unlock_command;
 pub mod webhook;
 pub(crate) mod workload;
 
@@ -199,7 +201,7 @@ impl RequestContext {
     }
 }
 
-/// A manager's resource limits.
+/// A manager's resource limits and other local settings.
 #[derive(Clone)]
 pub struct Limits {
     /// The memory budget for secrets, configs and services, in bytes.
@@ -210,6 +212,7 @@ pub struct Limits {
     pub log: log::Options,
     pub audit: Settings,
     pub meters: Arc<Meters>,
+    pub unlock_command: Option<Arc<unlock_command::UnlockCommand>>,
 }
 
 /// An error from decrypting a sealed value.
@@ -291,7 +294,7 @@ impl Manager {
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
         let log_location = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
         let audit = audit::open(&folder, &log_key, limits.audit)?;
-        let locking = DiskLock::new(Arc::clone(&folder), Arc::clone(&disk_key));
+        let locking = DiskLock::new(&folder, &disk_key, limits.unlock_command);
         let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
         let consensus = Consensus::start(ConsensusOptions {
             cluster: membership.cluster,

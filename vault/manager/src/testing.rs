@@ -19,6 +19,7 @@ pub(crate) fn limits(path: &Path) -> Limits {
         space,
         log,
         meters: std::sync::Arc::default(),
+        unlock_command: None,
         audit: coffer_audit::Settings::default(),
     }
 }

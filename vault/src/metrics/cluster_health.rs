@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::health::unlock::UnlockFacts;
 use coffer_core::health::{Facts, ManagerFacts, Warning};
 use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
@@ -114,6 +115,7 @@ impl ClusterHealth {
             is_unlock_key_pending: state
                 .cluster()
                 .is_some_and(|one| one.pending_unlock_key.is_some()),
+            unlock: unlock_facts(manager, &managers, answers),
             founded_secs: state.cluster().map_or(u64::MAX, |one| one.meta.created_at.secs()),
             forged: manager.meters().forged.seen().1,
             is_root_known_to_former: state.pending_actions().root_rotation.is_some()
@@ -174,6 +176,21 @@ fn silent_engines(state: &State) -> Vec<String> {
         _ => node.hostname.clone(),
     };
     silent().map(name).collect()
+}
+
+fn unlock_facts(manager: &Manager, all: &[ManagerHealth], answers: &PeerReports) -> UnlockFacts {
+    let has_command = |one: &ManagerHealth| match answers.get(&one.node_id)? {
+        PeerReport::Report(report) => Some(report.has_unlock_command),
+        PeerReport::Refusal | PeerReport::Silence => None,
+    };
+    let without = all.iter().filter(|one| has_command(one) == Some(false));
+    let enrollment = &manager.locking().enrollment;
+    UnlockFacts {
+        has_command: enrollment.has_command(),
+        trouble: enrollment.trouble(),
+        has_peer_with_command: all.iter().any(|one| has_command(one) == Some(true)),
+        peers_without_command: without.map(|one| one.facts.hostname.clone()).collect(),
+    }
 }
 
 fn reported_warnings(answers: &PeerReports) -> Vec<Warning> {

@@ -60,6 +60,17 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
     text.finish()
 }
 
+fn autolock(text: &mut MetricsWriter, ClusterHealth { facts, .. }: &ClusterHealth) {
+    text.gauge(
+        of("coffer_autolock", "Whether autolock is enabled."),
+        bool_value(facts.has_autolock),
+    );
+    text.gauge(
+        of("coffer_would_stay_locked", "Whether this manager should unlock itself but could not."),
+        bool_value(facts.would_stay_locked()),
+    );
+}
+
 fn process(text: &mut MetricsWriter) {
     let build = of("coffer_build_info", "The version of cofferd.");
     text.gauges(build, &[(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)]);
@@ -339,8 +350,7 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     ] {
         text.gauge(of(name, help), value);
     }
-    let autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
-    text.gauge(of("coffer_autolock", "Whether autolock is enabled."), bool_value(autolock));
+    autolock(text, health);
     let backups = &facts.backups;
     let every = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
     let made = backups.completed.map_or(0, |made| made.at.secs());

@@ -95,7 +95,7 @@ impl Daemon {
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
         let _alone = self.role_change.lock().await;
         self.preview_force().await?;
-        let unlock = self.manager_to_recover()?.locking().disk_key.unlock_key();
+        let unlock = self.manager_to_recover()?.locking().disk_key.unlock_key().map(|one| one.key);
         self.wind_down().await;
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(

@@ -10,7 +10,7 @@ use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
 use coffer_manager::{Manager, ManagerError};
 use coffer_storage::diskkey::DiskKeyError;
 use parking_lot::Mutex;
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
@@ -46,12 +46,14 @@ pub(super) struct LockedNode {
     tried: AsyncMutex<BTreeMap<u32, Instant>>,
     /// Calls received while locked, buffered for the audit log.
     calls: Mutex<VecDeque<RecordedCall>>,
+    /// Stops the attempts of the unlock command.
+    pub(super) cancel_command: Notify,
 }
 
 impl LockedNode {
     pub(super) fn new(is_locked: bool) -> Self {
         let (tried, calls) = (AsyncMutex::default(), Mutex::new(VecDeque::new()));
-        Self { is_locked: AtomicBool::new(is_locked), tried, calls }
+        Self { is_locked: AtomicBool::new(is_locked), tried, calls, cancel_command: Notify::new() }
     }
 
     pub(super) fn is_locked(&self) -> bool {
@@ -60,6 +62,9 @@ impl LockedNode {
 
     pub(super) fn set(&self, is_locked: bool) {
         self.is_locked.store(is_locked, Ordering::Release);
+        if !is_locked {
+            self.cancel_command.notify_one();
+        }
     }
 
     /// Returns how much longer this user must wait after a wrong key.

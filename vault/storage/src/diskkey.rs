@@ -162,8 +162,15 @@ impl DiskKey {
     }
 
     /// Returns a copy of the unlock key that the file is sealed under.
-    pub fn unlock_key(&self) -> Option<UnlockKey> {
-        self.lock.lock().as_ref().map(|lock| UnlockKey::new(exposed(&lock.key)))
+    pub fn unlock_key(&self) -> Option<Locked> {
+        let lock = self.lock.lock();
+        let Lock { key, version } = lock.as_ref()?;
+        Some(Locked { key: UnlockKey::new(exposed(key)), version: *version })
+    }
+
+    /// Returns the version of the unlock key that the file is sealed under.
+    pub fn unlock_version(&self) -> Option<u32> {
+        self.lock.lock().as_ref().map(|lock| lock.version)
     }
 
     /// Encodes the file's current contents.

@@ -15,5 +15,6 @@ pub mod peer;
 pub mod rollovers;
 pub mod seal;
 pub mod snapshot;
+pub mod unlock_copies;
 pub mod watch;
 pub mod worker;

@@ -119,6 +119,7 @@ fn limits(scratch: &Scratch) -> Limits {
         space,
         log,
         meters: Arc::default(),
+        unlock_command: None,
         audit: coffer_audit::Settings::default(),
     }
 }

@@ -39,6 +39,7 @@ fn healthy() -> Facts {
         is_rotating: false,
         has_autolock: false,
         is_unlock_key_pending: false,
+        unlock: unlock::UnlockFacts::default(),
         founded_secs: u64::MAX,
         forged: None,
         is_root_known_to_former: false,

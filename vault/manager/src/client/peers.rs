@@ -213,6 +213,7 @@ pub struct Report {
     pub warnings: Vec<Warning>,
     /// The latest version of the autolock setting that the manager has applied to its disk.
     pub lock_version: u32,
+    pub has_unlock_command: bool,
     pub api: Option<v1::ApiListener>,
 }
 
@@ -244,6 +245,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         followers: followers.collect::<BTreeMap<_, _>>(),
         warnings: warnings.collect(),
         lock_version: answer.lock_version,
+        has_unlock_command: answer.has_unlock_command,
         api: answer.api,
     })
 }

@@ -48,6 +48,7 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
         space,
         log,
         meters: Arc::default(),
+        unlock_command: None,
         audit: coffer_audit::Settings::default(),
     };
     let options = ClusterInitOptions {

@@ -164,6 +164,7 @@ mod tests {
             space,
             log,
             meters: Arc::default(),
+            unlock_command: None,
             audit,
         };
         let options = ClusterInitOptions {

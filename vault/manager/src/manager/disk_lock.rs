@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coffer_core::limits::DISK_LOCK_TIMEOUT;
+use coffer_core::limits::{DISK_LOCK_TIMEOUT, KEY_AFTER_LOCK_DELAY};
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_memory::GuardError;
@@ -30,17 +30,23 @@ use coffer_storage::node::{self, Membership};
 use coffer_storage::seal::FileError;
 use coffer_storage::{identity, managers, rollovers};
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use zeroize::Zeroizing;
 
+use super::enrollment::Enrollment;
 use super::own_certificate::{self, RenewError};
 use super::peer_key::PeerKeyError;
+use super::unlock_command::UnlockCommand;
 use super::{CallError, Locked, Manager, ValueError};
+use crate::controllers::consensus_stopped;
 
 /// The delay before retrying after a failure.
 const RETRY: Duration = Duration::from_millis(200);
 /// How long to wait for the log to be purged before trying again.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a change of the unlock key waits for the unlock command. It is shorter than
+/// `DISK_LOCK_TIMEOUT`, so that a command that hangs does not fail the operator's request.
+const ENROLLMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An error from applying the unlock key to the disk.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +77,7 @@ pub enum FollowError {
 pub struct DiskLock {
     pub folder: Arc<dyn Folder>,
     pub disk_key: Arc<DiskKey>,
+    pub enrollment: Enrollment,
     /// The version of the autolock setting that has been applied to the disk.
     followed: watch::Sender<u32>,
     /// Whether the node's key was renewed since the disk was locked.
@@ -81,10 +88,15 @@ pub struct DiskLock {
 }
 
 impl DiskLock {
-    pub fn new(folder: Arc<dyn Folder>, disk_key: Arc<DiskKey>) -> Self {
+    pub fn new(
+        folder: &Arc<dyn Folder>,
+        disk_key: &Arc<DiskKey>,
+        command: Option<Arc<UnlockCommand>>,
+    ) -> Self {
         Self {
-            folder,
-            disk_key,
+            folder: Arc::clone(folder),
+            disk_key: Arc::clone(disk_key),
+            enrollment: Enrollment::new(command, Arc::clone(folder), Arc::clone(disk_key)),
             followed: watch::Sender::new(0),
             has_renewed: AtomicBool::new(false),
             renewing: Mutex::new(None),
@@ -115,6 +127,7 @@ impl DiskLock {
     fn change(&self, change: DiskKeyChange) -> io::Result<()> {
         replace_and_wipe(self.folder.as_ref(), diskkey::NAME, &change.file)?;
         self.disk_key.take(change);
+        self.enrollment.disk_changed();
         Ok(())
     }
 
@@ -159,9 +172,18 @@ impl DiskLock {
 
 /// Keeps the disk in sync with the unlock key until consensus stops.
 pub async fn sync_disk_lock(manager: Arc<Manager>) {
+    let enrollment = &manager.locking().enrollment;
+    tokio::select! {
+        biased;
+        () = keep_following(&manager) => {}
+        () = enrollment.maintain() => {}
+    }
+}
+
+async fn keep_following(manager: &Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
-        let seen = match Box::pin(follow(&manager)).await {
+        let seen = match Box::pin(follow(manager)).await {
             Ok(version) => version,
             Err(
                 FollowError::Stopped | FollowError::Call(CallError::Propose(ProposeError::Stopped)),
@@ -186,14 +208,21 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let view = manager.read().await?;
     let version = view.state.lock_version();
     let Some(cluster) = view.state.cluster() else { return Ok(version) };
-    let disk_key = &manager.locking().disk_key;
-    match manager.lock_of(cluster)? {
+    let DiskLock { disk_key, enrollment, .. } = manager.locking();
+    let deadline = Instant::now() + ENROLLMENT_TIMEOUT;
+    match manager.lock_of(cluster)?.map(Arc::new) {
         Some(wanted) if !disk_key.is_locked() => {
+            // Wait only briefly, because the disk must be locked before the new data key arrives.
+            enrollment.prepare(&wanted);
+            wait_for_enrollment(manager, version, Instant::now() + KEY_AFTER_LOCK_DELAY / 4)
+                .await?;
             let _alone = manager.locking().renewing.lock().await;
             in_background(manager, move |manager| lock(manager, &wanted)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
         }
         Some(wanted) if !disk_key.is_locked_under(&wanted.key) => {
+            enrollment.prepare(&wanted);
+            wait_for_enrollment(manager, version, deadline).await?;
             in_background(manager, move |manager| relock(manager, &wanted)).await?;
             tracing::warn!(
                 "the unlock key was rotated: this manager's disk now requires the new key"
@@ -206,7 +235,33 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
         Some(_) | None => {}
     }
     finish(manager).await?;
+    if disk_key.is_locked() {
+        // Let the operator's request return only once a restart is safe, but do not delay the next
+        // change of the setting.
+        let mut views = manager.consensus().views();
+        tokio::select! {
+            biased;
+            waited = wait_for_enrollment(manager, version, deadline) => waited?,
+            _ = views.wait_for(|view| view.state.lock_version() != version) => {}
+        }
+    }
     Ok(version)
+}
+
+/// Waits until the unlock command has been tried with this version, or until the deadline. Fails if
+/// the manager stops first, so that the disk keeps the key of which it has a copy.
+async fn wait_for_enrollment(
+    manager: &Manager,
+    version: u32,
+    deadline: Instant,
+) -> Result<(), FollowError> {
+    let mut leads = manager.consensus().leads();
+    tokio::select! {
+        biased;
+        () = manager.locking().enrollment.wait_for_attempt(version) => Ok(()),
+        () = consensus_stopped(&mut leads) => Err(FollowError::Stopped),
+        () = sleep_until(deadline) => Ok(()),
+    }
 }
 
 /// Runs file I/O on a blocking thread.

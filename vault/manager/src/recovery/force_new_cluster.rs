@@ -19,7 +19,7 @@ use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, MarkFile};
 use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKey;
-use coffer_storage::rollovers;
+use coffer_storage::{rollovers, unlock_copies};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::manager::{
@@ -125,6 +125,9 @@ async fn make(
 fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
+    for name in unlock_copies::list(&RealFolder::open(from)?)? {
+        fs::hard_link(from.join(&name), to.join(&name))?;
+    }
     // Workers that were offline need the rollovers to verify this manager's current key.
     match fs::hard_link(from.join(rollovers::NAME), to.join(rollovers::NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

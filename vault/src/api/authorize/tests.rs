@@ -43,6 +43,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
             space,
             log,
             meters: Arc::default(),
+            unlock_command: None,
             audit: coffer_audit::Settings::default(),
         },
         is_rootless: false,

@@ -26,6 +26,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: manager.locking().followed_version(),
+        has_unlock_command: facts.unlock.has_command,
         api: Some(own_listener(manager, &view.state)),
     }
 }

@@ -6,6 +6,7 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::backups::Backups;
 use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::health::unlock::locked_warnings;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
@@ -20,11 +21,12 @@ use crate::api::convert::HIDDEN;
 use crate::metrics::cluster_health::{ClusterHealth, ManagerHealth};
 
 /// Returns the status of a locked manager, which cannot read its own identity from disk.
-pub(in crate::api) fn locked() -> v1::StatusResponse {
+pub(in crate::api) fn locked(unlock_failure: Option<&str>) -> v1::StatusResponse {
     v1::StatusResponse {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         locked: true,
         autolock: true,
+        warnings: locked_warnings(unlock_failure).into_iter().map(warning).collect(),
         ..v1::StatusResponse::default()
     }
 }
@@ -103,6 +105,9 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         backups: Some(backups(&facts.backups)),
         controllers,
         autolock: facts.has_autolock,
+        unlocks_itself: facts.has_autolock
+            && facts.unlock.has_command
+            && !facts.would_stay_locked(),
         unlock_key_pending: facts.is_unlock_key_pending,
         settings: state.cluster().map(|cluster| settings(cluster)),
     }

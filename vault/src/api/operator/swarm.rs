@@ -188,7 +188,9 @@ impl Swarm for Daemon {
     ) -> Result<Response<StatusResponse>, Status> {
         match self.manager() {
             Ok(_) => Ok(Response::new(status::manager_status(&Reader::of(self, &request)?).await)),
-            Err(CallError::Locked) => Ok(Response::new(status::locked())),
+            Err(CallError::Locked) => {
+                Ok(Response::new(status::locked(self.unlock_failure().as_deref())))
+            }
             Err(CallError::Worker) => {
                 let changing = || Status::unavailable("this node is changing its role: try again");
                 let worker = self.worker().ok_or_else(changing)?;

@@ -1,0 +1,71 @@
+//! Warnings about managers that cannot unlock themselves.
+
+use super::{Facts, Topic, Warning, warning};
+
+/// Facts about the managers' unlock commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnlockFacts {
+    pub has_command: bool,
+    /// Why this manager's command would not unlock its disk.
+    pub trouble: Option<String>,
+    /// Whether any other reachable manager has a command.
+    pub has_peer_with_command: bool,
+    /// The hostnames of the other reachable managers that have none.
+    pub peers_without_command: Vec<String>,
+}
+
+impl Facts {
+    /// Returns whether this manager is expected to unlock itself after a restart, but would not.
+    pub fn would_stay_locked(&self) -> bool {
+        self.unlock.trouble.is_some() || self.expects_commands() && !self.unlock.has_command
+    }
+
+    /// Returns whether every manager should have an unlock command. If none has one, the operator
+    /// has chosen to type the key.
+    fn expects_commands(&self) -> bool {
+        self.has_autolock && (self.unlock.has_command || self.unlock.has_peer_with_command)
+    }
+}
+
+/// Returns a locked manager's warnings, given the last failure of its unlock command.
+pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
+    let mut all = Vec::new();
+    if let Some(failure) = failure {
+        all.push(warning(
+            true,
+            format!("the unlock command has not unlocked this manager: {failure}"),
+            "cofferd keeps trying; fix the cause, or type the key: coffer swarm unlock",
+            Topic::of("unlock-failed"),
+        ));
+    }
+    all
+}
+
+pub(super) fn own_command(facts: &Facts, all: &mut Vec<Warning>) {
+    if let Some(trouble) = &facts.unlock.trouble {
+        let name = &facts.hostname;
+        all.push(warning(
+            false,
+            format!("manager {name} would stay locked after a restart: {trouble}"),
+            format!("check --unlock-command on {name}, which is retried automatically; until it works, keep the unlock key at hand"),
+            Topic::on("would-stay-locked", name),
+        ));
+    }
+}
+
+pub(super) fn missing_commands(facts: &Facts, all: &mut Vec<Warning>) {
+    if !facts.expects_commands() {
+        return;
+    }
+    let own = (!facts.unlock.has_command).then_some(&facts.hostname);
+    let mut names: Vec<_> = facts.unlock.peers_without_command.iter().chain(own).collect();
+    names.sort();
+    for name in names {
+        all.push(warning(
+            false,
+            format!("manager {name} has no unlock command, so it would stay locked after a restart"),
+            format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and type the key once: coffer swarm unlock"),
+            Topic::on("no-unlock-command", name),
+        ));
+    }
+}
