@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The manager on {{ $labels.instance }} is locked"
           description: "Run coffer swarm unlock on that node and enter the unlock key."
+      - alert: CofferWouldStayLocked
+        expr: coffer_would_stay_locked == 1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The manager on {{ $labels.instance }} would stay locked after a restart"
+          description: "Its unlock command is failing or missing. Run coffer status for the reason."
       - alert: CofferManagerSilent
         expr: coffer_raft_member_silent_seconds > 3
         for: 1m

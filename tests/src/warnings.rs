@@ -40,6 +40,7 @@ const DISKS: &str = "disk_problems_are_reported_by_all_managers";
 const PAIR: &str = "two_managers_warn_about_their_count_and_clock_skew";
 const BUDGET: &str = "single_manager_warns_about_memory_and_key_rotation";
 const ALONE: &str = "single_manager_warns_about_backups_and_root_expiry";
+const UNLOCKING: &str = "managers_that_would_stay_locked_are_reported_everywhere";
 const SLOW: &str = "lagging_manager_is_reported_by_all_managers";
 const EXPIRY: &str = "secret_expiry_is_reported_until_rotated";
 const STOLEN: &str = "forged_certificate_raises_an_alarm";
@@ -128,6 +129,13 @@ pub const WARNINGS: &[Warning] = &[
         "unwritable_audit_sink_is_reported_and_catches_up",
     ),
     other("a new unlock key is pending", &[], "disks_stay_unlocked_until_the_key_is_printed"),
+    other(
+        "manager {name} would stay locked after a restart:",
+        &["CofferWouldStayLocked"],
+        UNLOCKING,
+    ),
+    other("manager {name} has no unlock command", &["CofferWouldStayLocked"], UNLOCKING),
+    urgent("the unlock command has not unlocked this manager", &["CofferLocked"], UNLOCKING),
     other("no backups are scheduled", &[], ALONE),
     other("the webhook is failing", &["CofferWebhookFails"], WEBHOOK),
     other("webhook notifications were dropped", &[], WEBHOOK),

@@ -5,5 +5,5 @@ mod expiry;
 mod schedule;
 mod standby;
 mod tpm;
-mod unlock;
+pub(crate) mod unlock;
 mod webhook;

@@ -14,6 +14,7 @@ mod services;
 mod slow;
 mod small_clusters;
 mod stored;
+mod unlock;
 mod webhook;
 
 use std::cell::RefCell;

@@ -1,0 +1,36 @@
+//! Tests the warnings about managers that cannot unlock themselves.
+
+use coffer_tests::warnings::Warning;
+use coffer_tests::{cluster, wait_until};
+
+use super::{WatchedNode, join_all, wait_for_warning, wait_until_cleared};
+use crate::unattended::unlock::{FAILS, WORKS, set_command};
+
+#[test]
+fn managers_that_would_stay_locked_are_reported_everywhere() {
+    let (missing, failing) = ("has no unlock command", "{name} would stay locked");
+    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let program = set_command(&nodes[0], WORKS);
+    let args = ["--unlock-command", program.to_str().unwrap(), "--unlock-test-interval", "1s"];
+    let (first, second) =
+        (WatchedNode::start(&nodes[0], &args), WatchedNode::start(&nodes[1], &[]));
+    let both = [&first, &second];
+    join_all(&nodes);
+    assert!(!first.reports(Warning::of(missing)), "autolock is off");
+    first.node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+    let key = first.node.coffer(&["swarm", "unlock-key", "-q"]).word();
+    wait_for_warning(missing, &both);
+
+    second.kill();
+    second.restart(&["--unlock-command", set_command(second.node, WORKS).to_str().unwrap()]);
+    let locked = Warning::of("has not unlocked this manager");
+    wait_until(locked.text, || second.reports(locked) && second.doctor_reports(locked));
+    second.node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    wait_until_cleared(missing, &both);
+    wait_until_cleared(failing, &both);
+
+    set_command(first.node, FAILS);
+    wait_for_warning(failing, &both);
+    set_command(first.node, WORKS);
+    wait_until_cleared(failing, &both);
+}
