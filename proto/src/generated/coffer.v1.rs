@@ -3025,6 +3025,9 @@ pub struct StatusResponse {
     /// Whether a new unlock key is awaiting activation.
     #[prost(bool, tag = "140")]
     pub unlock_key_pending: bool,
+    /// Whether this manager's unlock command passed its latest test.
+    #[prost(bool, tag = "350")]
+    pub unlocks_itself: bool,
     /// The reserved disk space in bytes. Writes are rejected when free space drops below it.
     #[prost(uint64, tag = "23")]
     pub disk_reserve: u64,
@@ -17830,6 +17833,8 @@ pub struct ReportResponse {
     /// The last autolock or unlock key change that this manager has applied to its disk.
     #[prost(uint32, tag = "140")]
     pub lock_version: u32,
+    #[prost(bool, tag = "350")]
+    pub has_unlock_command: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowerState {
