@@ -151,8 +151,8 @@ fn unlock_recipes_refuse_unusable_settings() {
     let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
     for (device, setting, reason) in [
         (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "TPM"),
-        (&tang, "COFFER_TANG_SERVERS=", "set COFFER_TANG_SERVERS"),
-        (&tang, "COFFER_TANG_SERVERS=http://tang", "expected http://HOST=/PATH"),
+        (&tang, "COFFER_TANG_SERVERS=", "no Tang server is configured"),
+        (&tang, "COFFER_TANG_SERVERS=http://tang", "needs a URL"),
         (&tang, "COFFER_TANG_SERVERS='http://tang\"=/keys'", "must not contain quotes"),
         (&tang, "COFFER_TANG_SERVERS=http://tang=/missing", "'/missing' not found"),
     ] {
