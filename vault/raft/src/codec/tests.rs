@@ -9,6 +9,7 @@ mod delivery;
 mod kv;
 mod nodes;
 mod root;
+mod rotation;
 mod services;
 mod tokens;
 mod trust;

@@ -9,6 +9,7 @@ mod logins;
 mod programs;
 mod properties;
 mod requests;
+mod rotation;
 mod tenants;
 mod trash;
 

@@ -1,0 +1,269 @@
+//! Tests of the steps of scheduled rotations, and of the rights that schedules need.
+
+use super::*;
+use crate::keys::seal::Plaintext;
+use crate::name::ServiceName;
+use crate::secret::canary::{Decision, Failure};
+use crate::secret::rotation::{
+    Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX, Schedule,
+    ScheduleError, Users,
+};
+use crate::service::{Grant, Mode};
+
+const DAY: u64 = 86_400;
+
+fn act(action: RotationAction) -> Action {
+    Action::Secret(SecretAction::Rotation(Box::new(action)))
+}
+
+fn ask(change: RotationChange) -> Action {
+    act(RotationAction::Change(id_of("shop-db"), change))
+}
+
+fn daily(job: &str) -> Schedule {
+    Schedule { job: ServiceName::parse(job).ok(), ..Schedule::every(DAY) }
+}
+
+fn following(name: &str, version: &str) -> ServiceSpec {
+    let version = VersionRef::parse(version).unwrap();
+    granting(name, vec![Grant { version, ..grant(id_of("shop-db"), "shop-db", "db") }])
+}
+
+fn job() -> ServiceSpec {
+    ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-job", "standby") }
+}
+
+fn write(number: u32) -> Action {
+    rotate(vec![NewVersion { id: id_of("shop-db"), ..new_version(0, number) }])
+}
+
+/// Returns a cluster in which `dev` has scheduled `shop-db`, and the first round is due.
+fn due(schedule: Schedule) -> World {
+    let mut world = shop();
+    world.root([create(job())]);
+    world.by("dev", ask(RotationChange::Set(schedule))).unwrap();
+    assert_eq!(world.advance(), [""; 0]);
+    world.now = world.later(DAY);
+    world
+}
+
+impl World {
+    fn db(&self) -> &Versioned {
+        self.state.secrets().get(id_of("shop-db")).unwrap()
+    }
+
+    fn rotation(&self) -> &Rotation {
+        self.db().rotation().unwrap()
+    }
+
+    fn generated(&self) -> Action {
+        let (id, expected) = (self.db().id, Some(self.db().meta.version_index));
+        act(RotationAction::Create(NewVersion { id, expected, ..new_version(0, self.db().next) }))
+    }
+
+    /// Takes all steps that are due, and returns their audit records.
+    fn advance(&mut self) -> Vec<String> {
+        let mut records = Vec::new();
+        while self.state.due_step(self.db(), self.now).is_some() {
+            let command = at(self.now.nanos(), self.generated());
+            let applied = self.state.apply(self.state.index() + 1, command);
+            records.push(applied.attribution.unwrap().detail.replacen("rotation ", "", 1));
+            assert!(records.len() < 10, "{records:?}");
+        }
+        records
+    }
+
+    fn start_job(&mut self) -> TaskId {
+        let id = TaskId::from(id_of(&self.state.index().to_string()));
+        let (service, node) = (id_of("shop-job").into(), NodeId::from_entropy(entropy(2)));
+        let task = NewTask { id, service, slot: 1, node, attempt: 0, beside: Vec::new() };
+        self.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]))]);
+        id
+    }
+
+    fn exit(&mut self, task: TaskId, code: i32) {
+        let known = self.state.tasks().get(task).unwrap();
+        let state = if code == 0 { TaskState::Complete } else { TaskState::Failed };
+        let status = TaskStatus { state, exit_code: Some(code), ..known.status.clone() };
+        let report = TaskReport { task, status, held: None, seen: 0 };
+        self.root([Action::Service(ServiceAction::ReportTasks(known.node, vec![report]))]);
+    }
+
+    fn run_job(&mut self, code: i32) -> Vec<String> {
+        let task = self.start_job();
+        self.exit(task, code);
+        self.advance()
+    }
+}
+
+#[test]
+fn missed_rounds_make_one_that_destroys_older_versions() {
+    let mut world = due(daily("shop-job"));
+    assert_eq!(world.advance(), ["started", "created v2", "runs job shop-job"]);
+    assert_eq!(world.db().current(), 1);
+    assert_eq!(world.run_job(0), ["completed: v2 is current"]);
+    world.now = world.later(9 * DAY);
+    assert_eq!(world.advance(), ["started", "created v3 and destroyed v1", "runs job shop-job"]);
+    assert_eq!(world.run_job(0), ["completed: v3 is current"]);
+    assert_eq!((world.rotation().rounds, world.rotation().next_at), (2, world.later(DAY)));
+}
+
+#[test]
+fn failed_job_is_retried_with_the_same_version() {
+    let mut world = due(daily("shop-job"));
+    world.advance();
+    for delay in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 2_048, 3_600, 3_600] {
+        assert!(world.run_job(3).concat().starts_with("failed: job shop-job exited with status 3"));
+        world.now = world.later(delay);
+        assert_eq!(world.rotation().retry_at, Some(world.now));
+        assert_eq!(world.advance(), ["runs job shop-job"]);
+        assert!(world.rotation().trouble.is_some());
+    }
+    world.now = world.later(600);
+    assert!(world.advance()[0].contains("did not finish within"));
+    world.root([update(job())]);
+    assert_eq!(world.run_job(0), ["is no longer stuck", "completed: v2 is current"]);
+}
+
+#[test]
+fn earlier_run_delays_a_round_and_proves_nothing() {
+    let mut world = due(daily("shop-job"));
+    let task = world.start_job();
+    assert_eq!(world.advance(), ["started"]);
+    world.now = world.later(60);
+    assert!(world.advance()[0].starts_with("stuck: an earlier run of job shop-job"));
+    world.exit(task, 0);
+    assert_eq!(world.advance(), ["created v2", "runs job shop-job"]);
+}
+
+#[test]
+fn version_from_an_outdated_view_is_ignored() {
+    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")]));
+    for change in [rollback, create(following("shop-old", "1")), ask(RotationChange::Cancel)] {
+        let mut world = due(daily("shop-job"));
+        world.root([write(2), ask(RotationChange::Start)]);
+        world.root([change, world.generated()]);
+        assert_eq!((world.db().next, world.db().versions.len()), (3, 2));
+    }
+}
+
+#[test]
+fn audit_does_not_name_another_teams_service() {
+    let mut world = due(daily("shop-job"));
+    world.root([write(2), create(following("bank-old", "1"))]);
+    assert_eq!(world.advance(), ["started", "stuck: it waits for a service of another team"]);
+}
+
+#[test]
+fn untested_version_can_never_be_activated() {
+    let targets = vec![(id_of("shop-db"), VersionRef::Number(2))];
+    let activate = Action::Secret(SecretAction::Activate(Class::Secret, targets, 0));
+    for end in [RotationChange::Cancel, RotationChange::Remove] {
+        let mut world = due(daily("shop-job"));
+        world.advance();
+        for action in [write(3), activate.clone(), ask(RotationChange::Set(daily("")))] {
+            assert!(world.apply(None, action).unwrap_err().to_string().contains("--cancel"));
+        }
+        world.root([ask(end)]);
+        assert!(world.apply(None, activate.clone()).is_err());
+        assert_eq!(world.run_job(0), [""; 0]);
+    }
+}
+
+#[test]
+fn failed_canary_halts_until_an_operator_decides() {
+    let mut world = due(Schedule { canary: 1, ..daily("") });
+    assert_eq!(world.advance(), ["started", "created v2", "started the canary of v2"]);
+    let failure = Some(Failure { service: "shop-web".into(), reason: "it exited".into() });
+    let decision = Decision { class: Class::Secret, targets: vec![(world.db().id, 2)], failure };
+    world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
+    world.now = world.later(9 * DAY);
+    assert_eq!(world.advance(), ["halted: the canary of v2 failed"]);
+    let targets = vec![(world.db().id, VersionRef::Number(2))];
+    for (decision, next) in [
+        (Action::Secret(SecretAction::Activate(Class::Secret, targets, 0)), "completed: v2"),
+        (ask(RotationChange::Start), "created v3 and destroyed v2"),
+        (write(3), "abandoned"),
+    ] {
+        let mut world = world.clone();
+        world.root([decision]);
+        assert!(world.advance()[0].starts_with(next), "{next}");
+        assert_eq!(world.rotation().trouble, None);
+    }
+}
+
+#[test]
+fn schedule_needs_rights_and_a_suitable_job() {
+    let mut world = shop();
+    let blind = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
+    world.root([create(blind), create(ServiceSpec { replicas: 0, ..job() })]);
+    let users = Users::parse("a,b").ok();
+    for (who, schedule, error) in [
+        ("ci", daily(""), "shop-db"),
+        ("dev", daily("bank-job"), "bank-job"),
+        ("dev", Schedule::every(3_599), "once an hour"),
+        ("dev", daily("shop-web"), "--mode replicated-job"),
+        ("dev", daily("shop-job"), "at least one replica"),
+        ("dev", daily("shop-blind"), "shop-db@standby"),
+        ("dev", Schedule { users, ..daily("shop-later") }, "must have the fields"),
+        ("dev", Schedule { length: 7, ..daily("") }, "--rotate-length"),
+    ] {
+        let found = world.error_for(who, ask(RotationChange::Set(schedule)));
+        assert!(found.contains(error), "{error}: {found}");
+    }
+    world.by("boss", ask(RotationChange::Set(daily("bank-job")))).unwrap();
+    assert!(world.advance()[0].contains("job bank-job does not exist"));
+    assert!(world.error_for("dev", ask(RotationChange::Start)).contains("bank-job"));
+    assert_ne!(world.error_for("dev", world.generated()), "");
+}
+
+#[test]
+fn schedules_per_author_are_limited() {
+    let mut world = shop();
+    for name in (0..SCHEDULES_PER_AUTHOR_MAX).map(|number| format!("shop-{number}")) {
+        world.root([secret(&name)]);
+        let set = RotationAction::Change(id_of(&name), RotationChange::Set(daily("")));
+        world.by("dev", act(set)).unwrap();
+    }
+    assert!(world.error_for("dev", ask(RotationChange::Set(daily("")))).contains("already has"));
+    world.by("lead", ask(RotationChange::Set(daily("")))).unwrap();
+}
+
+#[test]
+fn round_stops_when_its_author_loses_rights() {
+    let mut world = due(daily("shop-job"));
+    world.advance();
+    world.root([take("dev developer shop-*")]);
+    assert!(world.run_job(0).concat().ends_with("--rotate-every 1d shop-db"));
+    world.root([ask(RotationChange::Set(daily("shop-job")))]);
+    assert_eq!(world.advance(), ["completed: v2 is current"]);
+}
+
+#[test]
+fn restored_round_is_paused_and_tested_again() {
+    let mut world = due(daily("shop-job"));
+    world.advance();
+    let task = world.start_job();
+    world.exit(task, 0);
+    let node = Node::clone(world.state.nodes().next().unwrap());
+    world.state = world.state.alone(node);
+    assert!(world.advance().concat().starts_with("stuck: it is paused"));
+    world.root([ask(RotationChange::Start)]);
+    assert_eq!(world.advance(), ["runs job shop-job"]);
+    assert!(matches!(world.rotation().step, RoundStep::Testing { version: 2, .. }));
+}
+
+#[test]
+fn users_alternate_and_other_fields_are_kept() {
+    let schedule = Schedule { users: Users::parse("a,b").ok(), ..daily("job") };
+    let object =
+        |user, password| format!(r#"{{"password":"{password}","port":1,"username":"{user}"}}"#);
+    for (before, after) in [("a", "b"), ("b", "a"), ("old", "a")] {
+        let current = Plaintext::new(object(before, "x").into());
+        let next = schedule.next_object(&current, &Plaintext::new(b"y".into())).unwrap();
+        assert_eq!(next.expose(), object(after, "y").as_bytes());
+    }
+    for text in ["a", "a,A", "a,", "a,b,c", "a,b'"] {
+        assert_eq!(Users::parse(text), Err(ScheduleError::Users), "{text}");
+    }
+}

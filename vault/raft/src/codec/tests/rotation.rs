@@ -1,0 +1,63 @@
+//! Round trips and vectors for rotation schedules.
+
+use coffer_core::access::SubjectName;
+use coffer_core::name::ServiceName;
+use coffer_core::secret::canary::Failure;
+use coffer_core::secret::rotation::{
+    Rotation, RotationAction, RotationChange, RoundStep, Schedule, Users,
+};
+
+use super::*;
+use crate::codec::rotation::{rotation_from, rotation_to};
+
+fn schedule() -> Schedule {
+    let (job, users) = (ServiceName::parse("job").ok(), Users::parse("a,b").ok());
+    Schedule { job, users, canary: 2, ..Schedule::every(60) }
+}
+
+#[test]
+fn rotation_actions_round_trip() {
+    use RotationChange::{Cancel, Remove, Set, Start};
+    let id = ObjectId::from_entropy([4; 17]);
+    let changes =
+        [Set(schedule()), Remove, Start, Cancel].map(|one| RotationAction::Change(id, one));
+    let all =
+        changes.into_iter().chain([RotationAction::Advance(id), RotationAction::FailToCreate(id)]);
+    let encoded = all.flat_map(|action| {
+        let payload = payload(Action::Secret(SecretAction::Rotation(Box::new(action))));
+        let bytes = encode_payload(&payload);
+        assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);
+        bytes
+    });
+    assert_golden("entries-rotation", &encoded.collect::<Vec<_>>());
+}
+
+#[test]
+fn every_step_of_a_round_is_restored() {
+    let (version, at) = (3, Timestamp::from_nanos(7));
+    let steps = [
+        RoundStep::Idle,
+        RoundStep::Waiting,
+        RoundStep::Testing { version, since_index: 9 },
+        RoundStep::Canary { version },
+        RoundStep::Halted { version },
+    ];
+    let encoded = steps.into_iter().flat_map(|step| {
+        let rotation = Rotation {
+            schedule: schedule(),
+            author: SubjectName::parse("dev").ok(),
+            is_paused: true,
+            rounds: 4,
+            last_at: Some(at),
+            next_at: at.plus(1),
+            step,
+            step_at: at.plus(2),
+            failures: 5,
+            retry_at: Some(at.plus(3)),
+            trouble: Some(Failure { service: "job".into(), reason: "it failed".into() }),
+        };
+        assert_eq!(rotation_from(rotation_to(&rotation)).unwrap(), rotation);
+        rotation_to(&rotation).encode_to_vec()
+    });
+    assert_golden("snapshot-rotation", &encoded.collect::<Vec<_>>());
+}
