@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Returns whether a node is still a member, but does not report.
-    fn is_unreachable(&self, node: NodeId) -> bool {
+    pub(super) fn is_unreachable(&self, node: NodeId) -> bool {
         self.node(node).is_some() && !self.is_ready(node)
     }
 }

@@ -8,7 +8,7 @@ use crate::secret::Versioned;
 use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::rotation::{Rotation, RoundStep};
 use crate::service::Service;
-use crate::service::task::{Task, TaskState};
+use crate::service::task::TaskState;
 use crate::state::State;
 use crate::state::standby::Obstacle;
 use crate::time::{Timestamp, lifetime};
@@ -104,12 +104,8 @@ impl<'a> Round<'a> {
     }
 
     fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
-        let canary = (self.secret.canary > 0).then(|| {
-            passing("", "it waits for a canary to end. To abort that, roll back".to_owned())
-        });
-        let obstacle = canary
-            .or_else(|| self.state.dependent_on_older(self.secret))
-            .or_else(|| self.earlier_run(job?));
+        let obstacle =
+            self.state.dependent_on_older(self.secret).or_else(|| self.earlier_run(job?));
         self.unless(obstacle, DueStep::Create)
     }
 
@@ -121,14 +117,13 @@ impl<'a> Round<'a> {
         let holders = state.holders(self.secret.id).map(|holder| holder.service);
         let removed = holders.filter(|id| state.services.get(id.object()).is_none());
         let mut tasks = removed.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
-        let is_cut_off =
-            |task: &Task| state.node(task.node).is_some() && !state.is_ready(task.node);
+
         let task = tasks.find(|task| {
             !task.status.state.has_ended()
-                || task.status.state == TaskState::Orphaned && is_cut_off(task)
+                || task.status.state == TaskState::Orphaned && state.is_unreachable(task.node)
         })?;
         let (name, node) = (job.spec.name.as_str(), state.node_name(task.node));
-        let is_lasting = is_cut_off(task);
+        let is_lasting = state.is_unreachable(task.node);
         let reason = if is_lasting {
             format!(
                 "job {name} may still be running on {node}, which is down. Start the node, or remove it"
@@ -138,7 +133,7 @@ impl<'a> Round<'a> {
                 "an earlier run of job {name} on {node} has not exited. To restart it: coffer service update --force {name}"
             )
         };
-        Some(Obstacle { is_lasting, ..passing(name, reason) })
+        Some(Obstacle { cause: Failure { service: name.to_owned(), reason }, is_lasting })
     }
 
     fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
@@ -223,11 +218,6 @@ impl<'a> Round<'a> {
     fn report(&self, trouble: Option<Failure>) -> Option<DueStep> {
         (trouble != self.rotation.trouble).then_some(DueStep::Report(trouble))
     }
-}
-
-/// Returns an obstacle that should go away by itself.
-fn passing(service: &str, reason: String) -> Obstacle {
-    Obstacle { cause: Failure { service: service.to_owned(), reason }, is_lasting: false }
 }
 
 pub(super) fn halted(secret: &Versioned, version: u32) -> Failure {

@@ -134,8 +134,7 @@ impl State {
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
         let Some(job) = job else { return Ok(None) };
         let (name, spec) = (&job.spec.name, &job.spec);
-        let is_standby =
-            |grant: &Grant| grant.object == secret.id && grant.version.to_string() == "standby";
+        let is_standby = |grant: &Grant| grant.object == secret.id && grant.is_standby();
         if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
             Err(format!("service {name} must have --mode replicated-job and at least one replica"))
         } else if spec.task.grants.iter().any(is_standby) {

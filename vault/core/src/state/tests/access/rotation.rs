@@ -42,7 +42,7 @@ fn due(schedule: Schedule) -> World {
     let mut world = shop();
     world.root([create(job())]);
     world.by("dev", ask(RotationChange::Set(schedule))).unwrap();
-    assert_eq!(world.advance(), [""; 0]);
+    assert_eq!(world.take_steps(), [""; 0]);
     world.now = world.later(DAY);
     world
 }
@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Takes all steps that are due, and returns their audit records.
-    fn advance(&mut self) -> Vec<String> {
+    fn take_steps(&mut self) -> Vec<String> {
         let mut records = Vec::new();
         while self.state.due_step(self.db(), self.now).is_some() {
             let command = at(self.now.nanos(), self.generated());
@@ -92,18 +92,18 @@ impl World {
     fn run_job(&mut self, code: i32) -> Vec<String> {
         let task = self.start_job();
         self.exit(task, code);
-        self.advance()
+        self.take_steps()
     }
 }
 
 #[test]
 fn missed_rounds_make_one_that_destroys_older_versions() {
     let mut world = due(daily("shop-job"));
-    assert_eq!(world.advance(), ["started", "created v2", "runs job shop-job"]);
+    assert_eq!(world.take_steps(), ["started", "created v2", "runs job shop-job"]);
     assert_eq!(world.db().current(), 1);
     assert_eq!(world.run_job(0), ["completed: v2 is current"]);
     world.now = world.later(9 * DAY);
-    assert_eq!(world.advance(), ["started", "created v3 and destroyed v1", "runs job shop-job"]);
+    assert_eq!(world.take_steps(), ["started", "created v3 and destroyed v1", "runs job shop-job"]);
     assert_eq!(world.run_job(0), ["completed: v3 is current"]);
     assert_eq!((world.rotation().rounds, world.rotation().next_at), (2, world.later(DAY)));
 }
@@ -111,16 +111,16 @@ fn missed_rounds_make_one_that_destroys_older_versions() {
 #[test]
 fn failed_job_is_retried_with_the_same_version() {
     let mut world = due(daily("shop-job"));
-    world.advance();
+    world.take_steps();
     for delay in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 2_048, 3_600, 3_600] {
         assert!(world.run_job(3).concat().starts_with("failed: job shop-job exited with status 3"));
         world.now = world.later(delay);
         assert_eq!(world.rotation().retry_at, Some(world.now));
-        assert_eq!(world.advance(), ["runs job shop-job"]);
+        assert_eq!(world.take_steps(), ["runs job shop-job"]);
         assert!(world.rotation().trouble.is_some());
     }
     world.now = world.later(600);
-    assert!(world.advance()[0].contains("did not finish within"));
+    assert!(world.take_steps()[0].contains("did not finish within"));
     world.root([update(job())]);
     assert_eq!(world.run_job(0), ["is no longer stuck", "completed: v2 is current"]);
 }
@@ -129,11 +129,11 @@ fn failed_job_is_retried_with_the_same_version() {
 fn earlier_run_delays_a_round_and_proves_nothing() {
     let mut world = due(daily("shop-job"));
     let task = world.start_job();
-    assert_eq!(world.advance(), ["started"]);
+    assert_eq!(world.take_steps(), ["started"]);
     world.now = world.later(60);
-    assert!(world.advance()[0].starts_with("stuck: an earlier run of job shop-job"));
+    assert!(world.take_steps()[0].starts_with("stuck: an earlier run of job shop-job"));
     world.exit(task, 0);
-    assert_eq!(world.advance(), ["created v2", "runs job shop-job"]);
+    assert_eq!(world.take_steps(), ["created v2", "runs job shop-job"]);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn version_from_an_outdated_view_is_ignored() {
 fn audit_does_not_name_another_teams_service() {
     let mut world = due(daily("shop-job"));
     world.root([write(2), create(following("bank-old", "1"))]);
-    assert_eq!(world.advance(), ["started", "stuck: it waits for a service of another team"]);
+    assert_eq!(world.take_steps(), ["started", "stuck: it waits for a service of another team"]);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn untested_version_can_never_be_activated() {
     let activate = Action::Secret(SecretAction::Activate(Class::Secret, targets, 0));
     for end in [RotationChange::Cancel, RotationChange::Remove] {
         let mut world = due(daily("shop-job"));
-        world.advance();
+        world.take_steps();
         for action in [write(3), activate.clone(), ask(RotationChange::Set(daily("")))] {
             assert!(world.apply(None, action).unwrap_err().to_string().contains("--cancel"));
         }
@@ -173,12 +173,12 @@ fn untested_version_can_never_be_activated() {
 #[test]
 fn failed_canary_halts_until_an_operator_decides() {
     let mut world = due(Schedule { canary: 1, ..daily("") });
-    assert_eq!(world.advance(), ["started", "created v2", "started the canary of v2"]);
+    assert_eq!(world.take_steps(), ["started", "created v2", "started the canary of v2"]);
     let failure = Some(Failure { service: "shop-web".into(), reason: "it exited".into() });
     let decision = Decision { class: Class::Secret, targets: vec![(world.db().id, 2)], failure };
     world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
     world.now = world.later(9 * DAY);
-    assert_eq!(world.advance(), ["halted: the canary of v2 failed"]);
+    assert_eq!(world.take_steps(), ["halted: the canary of v2 failed"]);
     let targets = vec![(world.db().id, VersionRef::Number(2))];
     for (decision, next) in [
         (Action::Secret(SecretAction::Activate(Class::Secret, targets, 0)), "completed: v2"),
@@ -187,7 +187,7 @@ fn failed_canary_halts_until_an_operator_decides() {
     ] {
         let mut world = world.clone();
         world.root([decision]);
-        assert!(world.advance()[0].starts_with(next), "{next}");
+        assert!(world.take_steps()[0].starts_with(next), "{next}");
         assert_eq!(world.rotation().trouble, None);
     }
 }
@@ -212,7 +212,7 @@ fn schedule_needs_rights_and_a_suitable_job() {
         assert!(found.contains(error), "{error}: {found}");
     }
     world.by("boss", ask(RotationChange::Set(daily("bank-job")))).unwrap();
-    assert!(world.advance()[0].contains("job bank-job does not exist"));
+    assert!(world.take_steps()[0].contains("job bank-job does not exist"));
     assert!(world.error_for("dev", ask(RotationChange::Start)).contains("bank-job"));
     assert_ne!(world.error_for("dev", world.generated()), "");
 }
@@ -232,24 +232,24 @@ fn schedules_per_author_are_limited() {
 #[test]
 fn round_stops_when_its_author_loses_rights() {
     let mut world = due(daily("shop-job"));
-    world.advance();
+    world.take_steps();
     world.root([take("dev developer shop-*")]);
     assert!(world.run_job(0).concat().ends_with("--rotate-every 1d shop-db"));
     world.root([ask(RotationChange::Set(daily("shop-job")))]);
-    assert_eq!(world.advance(), ["completed: v2 is current"]);
+    assert_eq!(world.take_steps(), ["completed: v2 is current"]);
 }
 
 #[test]
 fn restored_round_is_paused_and_tested_again() {
     let mut world = due(daily("shop-job"));
-    world.advance();
+    world.take_steps();
     let task = world.start_job();
     world.exit(task, 0);
     let node = Node::clone(world.state.nodes().next().unwrap());
     world.state = world.state.alone(node);
-    assert!(world.advance().concat().starts_with("stuck: it is paused"));
+    assert!(world.take_steps().concat().starts_with("stuck: it is paused"));
     world.root([ask(RotationChange::Start)]);
-    assert_eq!(world.advance(), ["runs job shop-job"]);
+    assert_eq!(world.take_steps(), ["runs job shop-job"]);
     assert!(matches!(world.rotation().step, RoundStep::Testing { version: 2, .. }));
 }
 
