@@ -123,7 +123,7 @@ fn restore_keeps_the_webhook_but_not_its_queue() {
     receiver.respond_with(Some(503));
     old.coffer(&words("secret create db --generate --rotate-every 1s --rotate-job missing"))
         .succeeded();
-    wait_until("the failure is queued", || inspect(&old, "Queued") == "1\n");
+    wait_until("a delivery fails", || !receiver.attempts("rotation.failed", "").is_empty());
     let file = backup::save(&old, "backup");
     daemon.stop();
 

@@ -29,6 +29,8 @@ impl State {
         let webhook = match change {
             WebhookChange::Set(endpoint) => {
                 self.refuse_old_keys([&endpoint].into_iter())?;
+                // Advance the workload index to wake the webhook controller.
+                self.workload_index = stamp.index;
                 let queue = self.webhook().map(|old| old.queue.clone()).unwrap_or_default();
                 Some(Webhook::new(endpoint, stamp.index, queue))
             }
@@ -44,8 +46,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Forgets all deliveries after a restore. Otherwise a drill would repeat old events, and report
-    /// that the warnings of the original cluster have ended.
+    /// Forgets all deliveries after a restore. Otherwise a drill would repeat old events, and
+    /// report that the warnings of the original cluster have ended.
     pub(super) fn reset_webhook(&mut self) {
         if let Some((_, webhook)) = self.webhook_mut() {
             *webhook = Webhook::new(webhook.endpoint.clone(), webhook.version, Vec::new());
