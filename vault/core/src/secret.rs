@@ -221,7 +221,9 @@ impl Versioned {
             }
             self.tags.insert(VersionLabel::current(), number);
         }
-        if self.tags.get(&VersionLabel::pending()) == Some(number) {
+        // With a schedule, the replaced version must become `standby` so that the job keeps it valid.
+        let is_replaced = before != number && self.rotation().is_some();
+        if is_replaced || self.tags.get(&VersionLabel::pending()) == Some(number) {
             self.tags.remove(&VersionLabel::pending());
         }
     }

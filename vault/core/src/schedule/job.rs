@@ -96,9 +96,12 @@ impl<'a> Planner<'a> {
     pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], own: &mut Load) {
         let is_busy = |slot: &&Slot<'_>| {
             stage(job, &slot.tasks) == Stage::Active
-                || slot
-                    .live()
-                    .any(|task| self.eligibility_for(job, task.node) != NodeEligibility::Lost)
+                || slot.live().any(|task| {
+                    !matches!(
+                        self.eligibility_for(job, task.node),
+                        NodeEligibility::Lost | NodeEligibility::Gone
+                    )
+                })
         };
         let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
         let most = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };

@@ -64,6 +64,24 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Rejects a manual change after which any run of the job would disable a version in use.
+    pub(super) fn protect_standby(
+        &self,
+        before: &Versioned,
+        after: &Versioned,
+    ) -> Result<(), Refusal> {
+        if before.rotation().is_none_or(|rotation| rotation.schedule.job.is_none())
+            || [after.current(), after.standby()].contains(&before.standby())
+            || self.dependent_on_older(before).is_none()
+        {
+            return Ok(());
+        }
+        let name = quoted(&before.name);
+        Err(invalid(format!(
+            "an older version of secret {name} is still in use, and its rotation job would disable it after this change. Update its holders (coffer secret versions {name}), or remove the schedule with --rotate-off"
+        )))
+    }
+
     /// Takes a step, and describes it for the audit log.
     fn take_step(
         &mut self,

@@ -287,6 +287,7 @@ impl State {
             return Err(Refusal::TooManyLabels { kind, name });
         }
         self.protect_grants(class, before, &object)?;
+        self.protect_standby(before, &object)?;
         object.record_moves(before, stamp.index);
         self.drop_old(class, &mut object);
         Ok(object)
@@ -332,6 +333,7 @@ impl State {
                 object.start_canary(canary, stamp.at);
             }
             self.protect_grants(class, values.get(id)?, &object)?;
+            self.protect_standby(values.get(id)?, &object)?;
             changed.push(object);
         }
         self.put(stamp, class, changed);

@@ -181,7 +181,7 @@ fn pin(service: &Service, secret: &Versioned) -> Option<Obstacle> {
     let kind = if service.spec.is_volume() { "volume" } else { "service" };
     let name = service.spec.name.as_str();
     let reason = format!(
-        "{kind} {name} is pinned to @{version}: grant it the current version or @standby with 'coffer {kind} update {name}', or remove it"
+        "{kind} {name} is pinned to @{version}: grant it the current version with 'coffer {kind} update {name}', or remove it"
     );
     Some(obstacle(name, reason, true))
 }

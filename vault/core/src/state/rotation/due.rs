@@ -1,14 +1,15 @@
 //! Decides which step of a scheduled rotation is due.
 
 use super::after;
+use super::schedules::job_misfit;
 use crate::id::ServiceId;
 use crate::limits::LAG_WARN_SECS;
 use crate::schedule::JobProgress;
 use crate::secret::Versioned;
 use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::rotation::{Rotation, RoundStep};
-use crate::service::Service;
 use crate::service::task::TaskState;
+use crate::service::{Grant, Service};
 use crate::state::State;
 use crate::state::standby::Obstacle;
 use crate::time::{Timestamp, lifetime};
@@ -61,13 +62,28 @@ impl State {
                 round.job().map(|job| round.while_testing(job, version, since_index))
             }
         };
-        due.unwrap_or_else(|reason| round.report(Some(Failure { service: String::new(), reason })))
+        due.unwrap_or_else(|failure| round.report(Some(failure)))
     }
 }
 
 impl<'a> Round<'a> {
     /// Returns the schedule's job, or the reason that the schedule cannot run.
-    fn job(&self) -> Result<Option<&'a Service>, String> {
+    fn job(&self) -> Result<Option<&'a Service>, Failure> {
+        if let Some(reason) = self.reason_to_stop() {
+            return Err(Failure { service: String::new(), reason });
+        }
+        let Some(name) = &self.rotation.schedule.job else { return Ok(None) };
+        let job = self.state.service_named(name.as_str());
+        let missing = || {
+            Some(format!(
+                "job {name} does not exist. Create it, or choose another with --rotate-job"
+            ))
+        };
+        let reason = job.map_or_else(missing, |job| job_misfit(job, self.secret));
+        reason.map_or(Ok(job), |reason| Err(Failure { service: name.to_string(), reason }))
+    }
+
+    fn reason_to_stop(&self) -> Option<String> {
         let (Self { state, secret, rotation, now }, schedule) = (self, &self.rotation.schedule);
         let resume = || {
             let (secs, name) = (schedule.every_secs, quoted(&secret.name));
@@ -77,7 +93,7 @@ impl<'a> Round<'a> {
             format!("coffer secret update --rotate-every {}{unit} {name}", secs.div_ceil(size))
         };
         if rotation.is_paused {
-            return Err(format!(
+            return Some(format!(
                 "it is paused because the secret was restored. To resume: {}",
                 resume()
             ));
@@ -85,18 +101,12 @@ impl<'a> Round<'a> {
         if let Some(author) = &rotation.author
             && !state.may_schedule(author, secret, schedule, *now)
         {
-            return Err(format!(
+            return Some(format!(
                 "{author} set the schedule, but no longer has the rights that it needs. To take it over: {}",
                 resume()
             ));
         }
-        let job = state.job_for(secret, schedule, *now)?;
-        match &schedule.job {
-            Some(name) if job.is_none() => Err(format!(
-                "job {name} does not exist. Create it, or choose another with --rotate-job"
-            )),
-            Some(_) | None => Ok(job),
-        }
+        state.value_misfit(secret, schedule, *now)
     }
 
     fn while_idle(&self) -> Option<DueStep> {
@@ -113,16 +123,21 @@ impl<'a> Round<'a> {
     /// would disable it on the server.
     fn earlier_run(&self, job: &Service) -> Option<Obstacle> {
         let state = self.state;
-        // A removed service may have been the job.
+        // The schedule may have had another job before, which may since have been removed.
         let holders = state.holders(self.secret.id).map(|holder| holder.service);
-        let removed = holders.filter(|id| state.services.get(id.object()).is_none());
-        let mut tasks = removed.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
+        let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
+        let may_rotate = |one: &Service| {
+            one.spec.is_job() && one.task_specs().any(|spec| spec.grants.iter().any(is_standby))
+        };
+        let others =
+            holders.filter(|id| state.services.get(id.object()).is_none_or(|one| may_rotate(one)));
+        let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
 
         let task = tasks.find(|task| {
             !task.status.state.has_ended()
                 || task.status.state == TaskState::Orphaned && state.is_unreachable(task.node)
         })?;
-        let (name, node) = (job.spec.name.as_str(), state.node_name(task.node));
+        let (name, node) = (state.holder_name(task.service), state.node_name(task.node));
         let is_lasting = state.is_unreachable(task.node);
         let reason = if is_lasting {
             format!(
@@ -130,10 +145,10 @@ impl<'a> Round<'a> {
             )
         } else {
             format!(
-                "an earlier run of job {name} on {node} has not exited. To restart it: coffer service update --force {name}"
+                "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
             )
         };
-        Some(Obstacle { cause: Failure { service: name.to_owned(), reason }, is_lasting })
+        Some(Obstacle { cause: Failure { service: name, reason }, is_lasting })
     }
 
     fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
@@ -170,7 +185,7 @@ impl<'a> Round<'a> {
             format!("job {name} exited with status {code}. See: coffer service logs {name}")
         } else if failed.is_some() || progress.failed > 0 {
             format!("job {name} failed. See: coffer service ps --no-trunc {name}")
-        } else if self.now >= after(self.rotation.step_at, timeout_secs) {
+        } else if self.now >= after(self.rotation.step_at.max(job.meta.updated_at), timeout_secs) {
             let timeout = lifetime(timeout_secs);
             format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
         } else {

@@ -8,7 +8,7 @@ use crate::secret::rotation::{
     Schedule, TENANT_INTERVAL_SECS_MIN, USERNAME_FIELD,
 };
 use crate::secret::{Class, Versioned, version_bytes};
-use crate::service::{Grant, Mode, Service};
+use crate::service::{Follow, Grant, Mode, Service};
 use crate::state::command::{Action, Refusal, SecretAction};
 use crate::state::{Stamp, State};
 use crate::time::Timestamp;
@@ -61,7 +61,13 @@ impl State {
     ) -> Result<Rotation, Refusal> {
         let refuse = |why| invalid(format!("cannot schedule secret '{}': {why}", secret.name));
         let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
-        self.job_for(secret, &schedule, stamp.at).map_err(refuse)?;
+        // The job may be created later, since it cannot be granted a secret that does not exist yet.
+        let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
+        if let Some(why) =
+            self.value_misfit(secret, &schedule, stamp.at).or_else(|| job_misfit(job?, secret))
+        {
+            return Err(refuse(why));
+        }
         let author = stamp.author.clone();
         if let Some(author) = &author {
             self.admit_author(author, secret, &schedule).map_err(refuse)?;
@@ -121,53 +127,29 @@ impl State {
         self.protect_grants(Class::Secret, &before, secret)
     }
 
-    /// Checks that a schedule suits a secret, and returns its job if that exists.
-    pub(super) fn job_for(
+    /// Returns the reason that a round could not generate the secret's next value.
+    pub(super) fn value_misfit(
         &self,
         secret: &Versioned,
         schedule: &Schedule,
         now: Timestamp,
-    ) -> Result<Option<&Service>, String> {
-        if let Some(why) = self.misfit(secret, schedule, now) {
-            return Err(why.to_owned());
-        }
-        let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
-        let Some(job) = job else { return Ok(None) };
-        let (name, spec) = (&job.spec.name, &job.spec);
-        let is_standby = |grant: &Grant| grant.object == secret.id && grant.is_standby();
-        if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
-            Err(format!("service {name} must have --mode replicated-job and at least one replica"))
-        } else if spec.task.grants.iter().any(is_standby) {
-            Ok(Some(job))
-        } else {
-            let source = quoted(&secret.name);
-            Err(format!(
-                "job {name} would not receive the new value. Run: coffer service update --secret-add source={source}@standby,target=standby {name}"
-            ))
-        }
-    }
-
-    /// Returns the reason that a round could not generate the secret's next value.
-    fn misfit(&self, secret: &Versioned, schedule: &Schedule, now: Timestamp) -> Option<&str> {
-        let current = secret.current_version();
-        let Some(current) =
-            current.filter(|one| self.refuse_deleted(secret, one.number, now).is_ok())
-        else {
-            return Some("it has no readable version. Undelete one, or write a new one");
+    ) -> Option<String> {
+        let is_readable = self.refuse_deleted(secret, secret.current(), now).is_ok();
+        let Some(current) = secret.current_version().filter(|_| is_readable) else {
+            return Some("it has no readable version. Undelete one, or write a new one".to_owned());
         };
         let has =
             |name| FieldName::parse(name).is_ok_and(|name| current.form.has(secret.id, &name));
-        if secret.is_template || self.driver(secret.id).is_some() {
-            Some("a template, or a value that comes from a driver, cannot be generated")
+        let reason = if secret.is_template || self.driver(secret.id).is_some() {
+            "a template, or a value that comes from a driver, cannot be generated"
         } else if schedule.users.is_some() && !(has(USERNAME_FIELD) && has(PASSWORD_FIELD)) {
-            Some(
-                "with --rotate-users, its value must have the fields \"username\" and \"password\"",
-            )
+            "with --rotate-users, its value must have the fields \"username\" and \"password\""
         } else if current.form.is_object() && !has(PASSWORD_FIELD) {
-            Some("its value has fields, but no field \"password\" to replace")
+            "its value has fields, but no field \"password\" to replace"
         } else {
-            None
-        }
+            return None;
+        };
+        Some(reason.to_owned())
     }
 
     /// Returns the memory that a new schedule adds, including the second version that it keeps.
@@ -252,6 +234,28 @@ impl State {
         let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
         subjects.find(|name| self.may_schedule(name, secret, schedule, self.clock))
     }
+}
+
+/// Returns the reason that a service cannot be the secret's rotation job.
+pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
+    let (name, spec) = (&job.spec.name, &job.spec);
+    if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
+        return Some(format!(
+            "service {name} must have --mode replicated-job and at least one replica"
+        ));
+    }
+    if spec.task.follow == Follow::Pinned {
+        return Some(format!(
+            "job {name} is pinned to versions. Create it without --secret-update"
+        ));
+    }
+    let is_standby = |grant: &Grant| grant.object == secret.id && grant.is_standby();
+    (!spec.task.grants.iter().any(is_standby)).then(|| {
+let source = quoted(&secret.name);
+        format!(
+            "job {name} would not receive the new value. Run: coffer service update --secret-add source={source}@standby,target=standby {name}"
+        )
+    })
 }
 
 /// Lifts a pause, and forgets why the schedule was stuck. The leader reports that again if it still

@@ -6,9 +6,10 @@ use crate::node::Engine;
 use crate::schedule::plan;
 use crate::secret::rollout::{CanaryTimers, decide};
 use crate::secret::rotation::{RotationAction, RotationChange, Schedule};
+use crate::service::Mode;
 use crate::service::task::HeldVersion;
 use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeReport, VolumeUse};
-use crate::state::command::{NewTask, NodeAction};
+use crate::state::command::{NewTask, NodeAction, UpdateService};
 
 #[track_caller]
 fn run(state: &mut State, action: Action) {
@@ -213,4 +214,33 @@ fn failure_before_the_canary_started_is_ignored() {
     report(state, TaskState::Failed, [1, 2]);
     run(state, activate(2, 1));
     assert_eq!(decide(state, state.clock(), &mut CanaryTimers::default()), []);
+}
+
+#[test]
+fn awaited_task_on_a_lost_node_does_not_stop_its_job() {
+    let state = &mut verifying();
+    let set = RotationAction::Change(id(5), RotationChange::Set(Schedule::every(3_600)));
+    run(state, Action::Secret(SecretAction::Rotation(Box::new(set))));
+    run(state, super::nodes::admit(7, Role::Worker));
+    let other = NodeId::from_entropy(entropy(7));
+    run(
+        state,
+        Action::Node(NodeAction::Report(vec![
+            (node(), NodeStatus::Down),
+            (other, NodeStatus::Ready),
+        ])),
+    );
+    let spec = state.service_named("web").unwrap().spec.clone();
+    let spec = Box::new(ServiceSpec { mode: Mode::ReplicatedJob, ..spec });
+    run(
+        state,
+        Action::Service(ServiceAction::Update(UpdateService {
+            id: service(20),
+            expected: None,
+            spec,
+        })),
+    );
+    let later = state.clock().plus(2 * 86_400 * 1_000_000_000);
+    let changes = plan(state, later, &mut || task(99)).changes;
+    assert!(changes.iter().any(|one| matches!(one, TaskChange::Create(_))), "{changes:?}");
 }

@@ -189,6 +189,7 @@ fn failed_canary_halts_until_an_operator_decides() {
         world.root([decision]);
         assert!(world.take_steps()[0].starts_with(next), "{next}");
         assert_eq!(world.rotation().trouble, None);
+        assert!([world.db().current(), world.db().standby()].contains(&1), "{next}");
     }
 }
 
@@ -266,4 +267,35 @@ fn users_alternate_and_other_fields_are_kept() {
     for text in ["a", "a,A", "a,", "a,b,c", "a,b'"] {
         assert_eq!(Users::parse(text), Err(ScheduleError::Users), "{text}");
     }
+}
+
+#[test]
+fn manual_write_cannot_displace_a_version_in_use() {
+    let mut world = due(daily("shop-job"));
+    world.root([write(2), create(following("shop-old", "1"))]);
+    assert!(world.error_for("dev", write(3)).contains("would disable it"));
+    world.root([ask(RotationChange::Remove), write(3)]);
+}
+
+#[test]
+fn round_waits_for_the_schedules_former_job() {
+    let mut world = due(daily("shop-job"));
+    let task = world.start_job();
+    let other = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-new", "standby") };
+    world.root([create(other), ask(RotationChange::Set(daily("shop-new")))]);
+    assert_eq!(world.take_steps(), ["started"]);
+    world.exit(task, 0);
+    assert_eq!(world.take_steps(), ["created v2", "runs job shop-new"]);
+}
+
+#[test]
+fn recreated_job_gets_its_full_time() {
+    let mut world = due(daily("shop-job"));
+    world.take_steps();
+    world.root([Action::Service(ServiceAction::Remove(id_of("shop-job").into()))]);
+    world.take_steps();
+    assert_eq!(world.rotation().trouble.as_ref().unwrap().service, "shop-job");
+    world.now = world.later(DAY);
+    world.root([create(job())]);
+    assert_eq!(world.take_steps(), ["is no longer stuck"]);
 }
