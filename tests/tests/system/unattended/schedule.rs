@@ -60,7 +60,11 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
     let mut passwords = Vec::new();
     for (version, user) in [(3, "b"), (4, "a")] {
         let round = run(node, ROUND);
-        assert_eq!(round.stdout, format!("db version {version}\n"), "{round:?}");
+        assert_eq!(
+            round.stdout,
+            format!("db version {version}\ndb: every holder has v{version}\n"),
+            "{round:?}"
+        );
         round.succeeded();
         let value: Value = serde_json::from_str(&as_root(node, "secret read db")).unwrap();
         let password = value["password"].as_str().unwrap();
@@ -136,10 +140,12 @@ fn failing_hanging_and_flooding_jobs_only_cause_warnings() {
         (flood, "10m", "status 4"),
         ("exit 3", "10m", "status 3"),
     ] {
+        set_script(&node, script);
         if rotation(&node, "Step") != "idle" {
             as_root(&node, "secret rotate db --cancel");
+            // Canceling does not stop a run that hangs, and the next round would wait for it.
+            as_root(&node, "service update -d --force db-job");
         }
-        set_script(&node, script);
         as_root(&node, &format!("secret update db --rotate-timeout {timeout}"));
         refused(run(&node, ROUND), reason);
         assert!(as_root(&node, "status").contains(reason));
