@@ -29,6 +29,7 @@ mod held;
 pub(super) mod nodes;
 mod reenrollment;
 mod renewals;
+mod reseal;
 mod rights;
 mod roots;
 mod services;
@@ -521,40 +522,6 @@ fn own_values(state: &State) -> Vec<SealedAt> {
     state.cluster().unwrap().own().map(|(what, ..)| what).collect()
 }
 
-// Covers case 33 in docs/attacks.md.
-#[test]
-fn values_are_never_resealed_under_an_older_key() {
-    let mut state = with_secret();
-    assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
-    let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
-    let reseal = |what, epoch| {
-        Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: under(epoch) }]))
-    };
-    let version = SealedAt::Version(Class::Secret, id(5), 1);
-    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
-    state.run(3, at(30, reseal(version, 2)));
-    for what in own_values(&state) {
-        state.run(4, at(30, reseal(what, 2)));
-    }
-    assert_eq!(state.sealed_before(Epoch(2)), 0);
-    state.run(5, at(30, reseal(version, 1)));
-    assert_eq!(state.sealed_before(Epoch(2)), 0, "an older key never comes back");
-    state.run(6, at(30, reseal(SealedAt::Version(Class::Secret, id(99), 1), 2)));
-}
-
-#[test]
-fn reseal_under_an_unused_key_is_ignored() {
-    let mut state = with_secret();
-    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(5).into()))));
-    let what = SealedAt::Version(Class::Secret, id(5), 1);
-    // Two former leaders generated these keys, but neither key was ever activated.
-    for epoch in [3, 7] {
-        let sealed = Sealed { epoch: Epoch(epoch), ..sealed() };
-        state.run(4, at(30, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed }]))));
-        assert_eq!(state.secrets().get(id(5)).unwrap().versions[0].sealed.epoch, Epoch(1));
-    }
-}
-
 #[test]
 fn memory_usage_tracks_additions_and_removals() {
     let mut state = with_secret();
@@ -563,22 +530,6 @@ fn memory_usage_tracks_additions_and_removals() {
     assert!(state.memory_bytes() > one);
     state.run(4, at(30, Action::Secret(SecretAction::Purge(id(5)))));
     assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
-}
-
-// Covers case 33 in docs/attacks.md.
-#[test]
-fn new_values_under_an_old_key_are_rejected() {
-    let mut state = with_secret();
-    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
-    let request = Some(RequestId([4; 16]));
-    let send = |action| Command { request, ..at(30, action) };
-    let late = state.run(4, send(create_secret(6, "b")));
-    assert_eq!(late, Outcome::Refused(Refusal::OldKey));
-    assert_eq!(state.run(5, at(30, rotate(vec![new_version(5, 2)]))), late);
-    let sealed = Sealed { epoch: Epoch(2), ..sealed() };
-    let again = NewObject { sealed, ..new_secret(6, "b") };
-    let made = state.run(6, send(Action::Secret(SecretAction::Create(Class::Secret, vec![again]))));
-    assert_eq!(made, Outcome::Created(vec![id(6)]), "the same request succeeds once resealed");
 }
 
 #[test]
