@@ -242,8 +242,8 @@ pub(crate) struct RotateArgs {
     /// Custom label for the new versions, such as a date
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) label: String,
-    /// When the new values expire: a UTC date, a duration such as 90d, or 'never'. They do not
-    /// inherit the date of the old ones
+    /// When the new values expire: a UTC date, a duration such as 90d, or 'never'. By default,
+    /// only JSON objects keep their old date
     #[arg(long, value_name = "DATE|TIME", value_parser = expiry::parse_date)]
     pub(crate) expires: Option<ExpiryTime>,
     /// Rotate only if the secret still has this version index, as shown by 'inspect'

@@ -22,6 +22,7 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
 use crate::{out, random};
 
+const DATE_INHERITED: &str = "warning: the new version keeps the old expiry date; if you renewed the key, change the date: coffer secret update --expires DATE NAME";
 const DATE_NOT_INHERITED: &str = "warning: the old value had an expiry date, but the new one has none; once it is current, set one: coffer secret update --expires DATE NAME";
 
 /// Settings applied to every object in a create request.
@@ -167,7 +168,8 @@ impl Client {
             ));
         }
         if answer.replaces_dated && rotation.expires.is_none() {
-            out::error_line(DATE_NOT_INHERITED);
+            let is_raw = rotation.content == Content::Raw;
+            out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
         }
         if answer.numbers.len() == count {
             Ok(answer.numbers)

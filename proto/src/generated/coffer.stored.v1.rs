@@ -578,7 +578,7 @@ pub struct NewVersion {
     /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
     #[prost(bytes = "vec", optional, tag = "220")]
     pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
-    /// When this version expires, in Unix nanoseconds. Absent or 0 for no date.
+    /// The expiry date in Unix nanoseconds. 0 is never. If absent, objects keep their date.
     #[prost(uint64, optional, tag = "330")]
     pub expires: ::core::option::Option<u64>,
 }

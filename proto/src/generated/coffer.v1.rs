@@ -3940,7 +3940,7 @@ pub struct NewVersion {
     /// Whether the value is a JSON object with fields, rather than raw bytes.
     #[prost(bool, tag = "220")]
     pub is_object: bool,
-    /// When this version expires, in Unix nanoseconds. Absent or 0 for no date.
+    /// The expiry date in Unix nanoseconds. 0 is never. If absent, objects keep their date.
     #[prost(uint64, optional, tag = "330")]
     pub expires: ::core::option::Option<u64>,
 }
@@ -3978,7 +3978,7 @@ pub struct RotateValuesResponse {
     /// The secrets that have a rotation job, which has not set or tested these values.
     #[prost(string, repeated, tag = "320")]
     pub untested: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether a new version replaces one that has an expiry date, which it does not inherit.
+    /// Whether a new version replaces one that has an expiry date, which only objects inherit.
     #[prost(bool, tag = "330")]
     pub replaces_dated: bool,
 }

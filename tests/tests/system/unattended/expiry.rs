@@ -68,6 +68,10 @@ fn expiry_date_stays_with_its_value() {
     assert_eq!(listed(node, "any"), "");
     as_root(node, "secret rollback key");
     Client::socket(node).post("coffer/data/key", &json!({"data": {"a": "four"}})).expect(200);
+    let patched = write(node, "secret rotate --field note key", "five");
+    assert!(patched.stderr.contains("keeps the old expiry date"), "{patched:?}");
+    assert_eq!(expiry(node, "key", "ExpiresAt"), DATE);
+    write(node, "secret rotate --field a --expires never key", "six").succeeded();
     assert_eq!(listed(node, "any"), "");
     as_root(node, "secret rollback key");
     assert_eq!(expiry(node, "key", "ExpiresAt"), DATE);
@@ -98,7 +102,7 @@ fn expiry_survives_copy_rename_undelete_and_restart() {
 fn expiry_is_hidden_from_other_teams() {
     let Some([node]) = serving_nodes() else { return };
     let daemon = node.start_cluster();
-    let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
+    let ann = Person::new("ann").invited(&node, "--role deployer --names shop-*");
     for (name, date) in [("shop-key", "1d"), ("bank-key", "1d"), ("bank-old", "2001-01-01")] {
         write(&node, &format!("secret create --expires {date} {name}"), "x").succeeded();
     }

@@ -24,9 +24,9 @@ pub(super) fn warn(troubles: &ExpiryTroubles, all: &mut Vec<Warning>) {
     }
 }
 
-/// Lists the secrets with the newest warnings, so that neglected ones cannot hide them.
+/// Lists the first secrets with their dates, followed by a count of the rest.
 fn with_dates(secrets: &[ExpiringSecret]) -> String {
-    let shown = secrets.iter().rev().take(SECRETS_SHOWN);
+    let shown = secrets.iter().take(SECRETS_SHOWN);
     let shown = shown.map(|one| format!("{} on {}", one.name, day(one.expires_at.secs())));
     let shown = shown.collect::<Vec<_>>().join(", ");
     match secrets.len().saturating_sub(SECRETS_SHOWN) {

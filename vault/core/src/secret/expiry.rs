@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::Versioned;
+use super::fields::Form;
 use crate::time::{Timestamp, lifetime, parse_lifetime};
 
 /// How early a warning starts by default. Two weeks leave time to get a key from a vendor.
@@ -18,8 +19,7 @@ const GROWTH_BYTES: u64 = 200 + SETTINGS_BYTES + DATE_BYTES;
 /// A secret's expiry settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expiry {
-    /// The expiry dates by version. A date describes one value, so a new version does not inherit
-    /// it, and a rollback restores it.
+    /// The expiry dates by version. A date describes one value, so a rollback restores it.
     pub dates: BTreeMap<u32, Timestamp>,
     /// How long after its creation each version expires, or 0 for never.
     pub max_age_secs: u32,
@@ -180,6 +180,13 @@ impl Versioned {
             max_age_secs: if_set(self.expiry().max_age_secs),
             warn_secs: if_set(self.expiry().warn_secs),
         }
+    }
+
+    /// Returns the date that a new version inherits. Raw bytes replace the whole value, but an
+    /// object may still have the field that expires, so its warning must not end silently.
+    pub(crate) fn inherited_date(&self, form: &Form) -> Option<Timestamp> {
+        let dates = &self.versions.lifecycle()?.expiry.dates;
+        dates.get(&self.current()).copied().filter(|_| form.is_object())
     }
 
     /// Applies a change, whose date is for version `number`.

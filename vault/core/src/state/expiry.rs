@@ -1,5 +1,6 @@
 //! The index of secrets that expire, which lets a health check skip those that are not due.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -17,7 +18,7 @@ pub struct ExpiringSecret {
     pub expires_at: Timestamp,
 }
 
-/// The secrets that need a new value, in the order in which their warnings started.
+/// The secrets that need a new value, starting with those whose expiry is closest to now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryTroubles {
     pub expired: Vec<ExpiringSecret>,
@@ -45,8 +46,10 @@ impl State {
     /// Returns the secrets that have expired or expire soon.
     pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
         let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
-        let (expired, expiring) =
+        let (mut expired, mut expiring): (Vec<ExpiringSecret>, _) =
             due.map(|(_, one)| one.clone()).partition(|one| one.expires_at <= now);
+        expired.sort_by_key(|one| Reverse(one.expires_at));
+        expiring.sort_by_key(|one| one.expires_at);
         ExpiryTroubles { expired, expiring }
     }
 }

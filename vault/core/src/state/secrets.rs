@@ -268,6 +268,7 @@ impl State {
         let NewVersion { number, sealed, form, activate, canary, label, expires, .. } = version;
         before.refuse_during_round()?;
         refuse_object_template(before.is_template, &form)?;
+        let expires = expires.or_else(|| before.inherited_date(&form));
         let mut object = before.clone();
         object.versions.push(Version { number, created_at: stamp.at, sealed, form });
         object.next = number.saturating_add(1);

@@ -133,7 +133,7 @@ fn expires_filter_selects_by_deadline() {
 }
 
 #[test]
-fn warning_names_the_ten_newest_secrets() {
+fn warning_names_the_ten_closest_secrets() {
     let mut state = cluster();
     for n in 20..32 {
         run(&mut state, 1, create(n, dated(n.into())));
@@ -142,4 +142,5 @@ fn warning_names_the_ten_newest_secrets() {
     let start = "these secrets have expired: s31 on 1970-02-01, ";
     let text = &all.iter().find(|one| one.text.starts_with(start)).unwrap().text;
     assert!(text.ends_with("s22 on 1970-01-23 and 2 more"), "{text}");
+    assert_eq!(&*state.expiry_troubles(day(19)).expiring[0].name, "s20");
 }

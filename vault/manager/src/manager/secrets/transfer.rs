@@ -86,13 +86,10 @@ impl Manager {
             let reference = secret.id.to_string();
             // The write is conditional, because the secret may require check-and-set.
             let expected = Some(secret.meta.version_index);
-            versions.push(NextVersion {
-                reference,
-                value,
-                is_object,
-                expected,
-                expires: expiry.date,
-            });
+            // Zero keeps the restored value from inheriting a newer value's date.
+            let has_dates = !secret.expiry().dates.is_empty();
+            let expires = expiry.date.or(has_dates.then(Timestamp::default));
+            versions.push(NextVersion { reference, value, is_object, expected, expires });
             existing.push(name);
         }
         let mut restored = Vec::new();
