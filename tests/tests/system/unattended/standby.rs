@@ -81,11 +81,11 @@ fn tasks_notice_when_current_and_standby_swap() {
     assert_eq!(node.labels(), "2:pending,standby\n1:current\n");
     assert!(node.attempt("secret activate --canary 1 key@1").stderr.contains("not pending"));
     let activated = node.attempt("secret activate --canary 1 key");
-    assert!(activated.stderr.contains("the canary passed; v2 is current"), "{activated:?}");
+    assert!(activated.stdout.contains("the canary passed; v2 is current"), "{activated:?}");
     all_have("has two one");
     assert_eq!(node.ok("secret read key@standby"), "one");
     let back = node.attempt("secret rollback --wait key");
-    assert!(back.stderr.contains("held only as standby"), "{back:?}");
+    assert!(back.stdout.contains("held only as standby"), "{back:?}");
     node.ok("secret destroy -y --version 2 key");
     assert_eq!(node.labels(), "1:current,standby\n");
     daemon.stop();

@@ -319,7 +319,7 @@ fn pruning_a_version_drops_its_label_history() {
         let moves = state.secrets().get(id(5)).unwrap().versions.moves().clone();
         moves.iter().map(|one| one.number).collect::<Vec<_>>()
     };
-    assert_eq!(left(&state), [1, 2, 1]);
+    assert_eq!(left(&state), [1, 2, 1, 1], "current twice, then previous and standby");
     assert_eq!(state.run(4, at(30, destroy(1))), Outcome::Done);
     assert_eq!(left(&state), [2]);
 }

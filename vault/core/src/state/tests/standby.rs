@@ -221,7 +221,7 @@ fn awaited_task_on_a_lost_node_does_not_stop_its_job() {
     let state = &mut verifying();
     let set = RotationAction::Change(id(5), RotationChange::Set(Schedule::every(3_600)));
     run(state, Action::Secret(SecretAction::Rotation(Box::new(set))));
-    run(state, super::nodes::admit(7, Role::Worker));
+    run(state, nodes::admit(7, Role::Worker));
     let other = NodeId::from_entropy(entropy(7));
     run(
         state,
