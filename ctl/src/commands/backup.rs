@@ -155,7 +155,7 @@ async fn restore(
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
         lock::print_and_activate(&client, "\nThe unlock key has also been rotated. ", key).await?;
-        client.await_lock().await?;
+        lock::wait_for_disks(&client, false).await?;
     }
     if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {
         out::line(

@@ -86,8 +86,8 @@ pub(crate) async fn finish_update(client: &Client, key: Option<PendingKey>) -> R
 
 /// Waits for the managers to apply an autolock change to their disks, and lists any managers that
 /// have not confirmed it.
-async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
-    let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
+pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
+    let AwaitLockResponse { old_audit, unconfirmed, unenrolled } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
             "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.",
@@ -97,6 +97,13 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
                 "Existing audit records remain encrypted with the previous disk key; they contain no secret values.",
             );
         }
+    }
+    if !unenrolled.is_empty() {
+        out::error_line(format_args!(
+            "These managers would stay locked after a restart, because their unlock command has \
+             not stored this key: {}. They keep trying; run 'coffer status' for the reason.",
+            unenrolled.join(", ")
+        ));
     }
     if !unconfirmed.is_empty() {
         out::error_line(format_args!(

@@ -84,6 +84,7 @@ pub(crate) async fn init(
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
         lock::print_and_activate(&client, "\n", key).await?;
+        lock::wait_for_disks(&client, false).await?;
     }
     if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
 }

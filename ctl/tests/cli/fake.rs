@@ -226,7 +226,7 @@ impl Swarm for FakeService {
         &self,
         _: Request<v1::AwaitLockRequest>,
     ) -> RpcResult<v1::AwaitLockResponse> {
-        answer(v1::AwaitLockResponse { old_audit: true, unconfirmed: Vec::new() })
+        answer(v1::AwaitLockResponse { old_audit: true, ..v1::AwaitLockResponse::default() })
     }
 
     async fn inspect(

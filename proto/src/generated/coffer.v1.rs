@@ -2848,6 +2848,9 @@ pub struct AwaitLockResponse {
     /// Host names of the other managers that have not confirmed the change.
     #[prost(string, repeated, tag = "140")]
     pub unconfirmed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The hostnames of the managers whose unlock command has not stored a copy of the key.
+    #[prost(string, repeated, tag = "350")]
+    pub unenrolled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitResponse {
@@ -17835,6 +17838,9 @@ pub struct ReportResponse {
     pub lock_version: u32,
     #[prost(bool, tag = "350")]
     pub has_unlock_command: bool,
+    /// Whether that command would not unlock the disk.
+    #[prost(bool, tag = "351")]
+    pub has_unlock_trouble: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowerState {

@@ -95,7 +95,7 @@ use turns::QueueSlots;
 
 pub use access::{AccessError, GuessCharge, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
-pub use autolock::{LockingError, UnlockKeys};
+pub use autolock::{LockProgress, LockingError, UnlockKeys};
 pub use coffer_storage::diskkey::Locked;
 pub use crl::CrlRefused;
 pub use external::ExternalError;

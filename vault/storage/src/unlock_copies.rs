@@ -17,10 +17,10 @@ pub fn list(folder: &dyn Folder) -> io::Result<Vec<String>> {
     Ok(folder.names()?.into_iter().filter(|name| name.starts_with(PREFIX)).collect())
 }
 
-/// Removes all copies except those of the `kept` versions.
+/// Removes all copies except those of the `kept` versions, which may be being written.
 pub fn retain(folder: &dyn Folder, kept: &[u32]) -> io::Result<()> {
     for found in list(folder)? {
-        if !kept.iter().any(|version| name(*version) == found) {
+        if !kept.iter().any(|version| name(*version) == found.trim_end_matches(".new")) {
             // If the previous daemon was killed right after it replaced `disk.key`, a power loss
             // could still bring back the file that needs this copy.
             folder.flush()?;

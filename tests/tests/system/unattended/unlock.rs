@@ -203,7 +203,9 @@ fn hanging_unlock_command_does_not_block_a_rotation() {
     let Some([node]) = &nodes("24h") else { return };
     let (daemon, _) = start_autolocked(node);
     set_command(node, HANGS);
-    let key = node.coffer(&ROTATE).word();
+    let rotated = node.coffer(&ROTATE);
+    assert!(rotated.code == Some(0) && rotated.stderr.contains("would stay locked"), "{rotated:?}");
+    let key = rotated.stdout.trim().to_owned();
     assert_eq!(disk_version(node), Some(2));
     wait_for_status(node, "would stay locked");
     wait_until("the command hangs", || is_hanging(node));
@@ -216,6 +218,18 @@ fn hanging_unlock_command_does_not_block_a_rotation() {
     wait_for_status(node, "the key must be typed once");
     type_key(node, &key);
     wait_for_copies(node, &["2"]);
+}
+
+#[test]
+fn slow_unlock_command_keeps_running_while_the_disk_locks() {
+    let Some([node]) = &nodes("24h") else { return };
+    let _daemon = node.start_cluster();
+    let wait = "until grep -q 'disk is locked' \"${0%/*}/cofferd.err\"; do sleep 0.1; done";
+    set_command(node, &format!("echo $1 >>\"$0.calls\"; {wait}; {WORKS}"));
+    node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+    assert_eq!(copies(node), ["1"]);
+    let calls = fs::read_to_string(node.scratch().path("unlock.calls")).unwrap();
+    assert_eq!(calls, "encrypt\ndecrypt\n");
 }
 
 #[test]

@@ -214,6 +214,7 @@ pub struct Report {
     /// The latest version of the autolock setting that the manager has applied to its disk.
     pub lock_version: u32,
     pub has_unlock_command: bool,
+    pub has_unlock_trouble: bool,
     pub api: Option<v1::ApiListener>,
 }
 
@@ -246,6 +247,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         warnings: warnings.collect(),
         lock_version: answer.lock_version,
         has_unlock_command: answer.has_unlock_command,
+        has_unlock_trouble: answer.has_unlock_trouble,
         api: answer.api,
     })
 }

@@ -18,7 +18,7 @@ use coffer_storage::diskkey::Locked;
 use tokio::time::{Instant, sleep};
 
 use super::disk_lock::DiskLock;
-use super::reports::{self, PeerReport};
+use super::reports::{self, PeerReport, PeerReports};
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// The interval for asking the other managers whether they have updated their disks.
@@ -50,6 +50,14 @@ pub enum LockingError {
 pub struct UnlockKeys {
     pub active: Option<Locked>,
     pub pending: Option<Locked>,
+}
+
+/// The hostnames of the managers that have not completed an autolock change.
+pub struct LockProgress {
+    /// The other managers that did not confirm the change in time.
+    pub unconfirmed: Vec<String>,
+    /// The managers whose unlock command has not stored a copy of the key.
+    pub unenrolled: Vec<String>,
 }
 
 /// Generates an unlock key.
@@ -133,8 +141,8 @@ impl Manager {
     }
 
     /// Waits until every manager's disk is locked under the active key, or is unlocked if autolock
-    /// is off. Returns the hostnames of the other managers that did not confirm this in time.
-    pub async fn wait_for_disks(&self) -> Result<Vec<String>, LockingError> {
+    /// is off.
+    pub async fn wait_for_disks(&self) -> Result<LockProgress, LockingError> {
         let state = self.read().await?.state;
         let (version, deadline) = (state.lock_version(), Instant::now() + DISK_LOCK_TIMEOUT);
         if !self.locking.wait_for_version(version).await {
@@ -144,23 +152,32 @@ impl Manager {
             let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
             node.map_or(id, |node| node.hostname.clone())
         };
-        Ok(self.wait_for_others(version, deadline).await.into_iter().map(name).collect())
+        let (mut unconfirmed, mut unenrolled) = (Vec::new(), Vec::new());
+        for (id, heard) in self.wait_for_others(version, deadline).await {
+            if !has_reached(&heard, version) {
+                unconfirmed.push(name(id));
+            } else if matches!(heard, PeerReport::Report(report) if report.has_unlock_trouble) {
+                unenrolled.push(name(id));
+            }
+        }
+        if self.locking.enrollment.trouble().is_some() {
+            unenrolled.push(name(self.node_id().to_string()));
+        }
+        Ok(LockProgress { unconfirmed, unenrolled })
     }
 
-    /// Polls the other managers, and returns the IDs of those that have not reached `version`.
-    async fn wait_for_others(&self, version: u32, deadline: Instant) -> Vec<String> {
+    /// Polls the other managers until they reach `version` or time out. Returns the last reports.
+    async fn wait_for_others(&self, version: u32, deadline: Instant) -> PeerReports {
         let mut last_response = Instant::now();
         loop {
-            let mut behind = reports::ask_all(self).await;
-            behind.retain(
-                |_, heard| !matches!(heard, PeerReport::Report(r) if r.lock_version >= version),
-            );
-            if behind.values().any(|heard| matches!(heard, PeerReport::Report(_))) {
+            let all = reports::ask_all(self).await;
+            let behind: Vec<_> = all.values().filter(|one| !has_reached(one, version)).collect();
+            if behind.iter().any(|heard| matches!(heard, PeerReport::Report(_))) {
                 last_response = Instant::now();
             }
             let deadline = deadline.min(last_response + LOCK_SILENCE_TIMEOUT);
             if behind.is_empty() || Instant::now() >= deadline {
-                return behind.into_keys().collect();
+                return all;
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -211,6 +228,10 @@ impl Manager {
         }
         Err(Refusal::OldKey.into())
     }
+}
+
+fn has_reached(heard: &PeerReport, version: u32) -> bool {
+    matches!(heard, PeerReport::Report(report) if report.lock_version >= version)
 }
 
 fn parse_key(opened: &Plaintext, version: u32) -> Result<Locked, ValueError> {

@@ -74,17 +74,29 @@ impl Enrollment {
     /// Maintains the copies. Never returns.
     pub(super) async fn maintain(&self) {
         let mut changes = self.upcoming.subscribe();
+        let (mut enrolling, mut enrolling_version) = (Box::pin(self.keep_enrolled()), None);
         loop {
             // Read this before the disk's version, so that a concurrent change cannot hide the new
             // version from both.
-            let upcoming = changes.borrow_and_update().clone();
-            self.remove_unneeded(upcoming.as_ref().map(|key| key.version)).await;
+            let upcoming = changes.borrow_and_update().as_ref().map(|key| key.version);
+            let wanted = upcoming.or_else(|| self.disk_key.unlock_version());
+            // A slow command keeps running when the disk switches to the key that it is enrolling.
+            if wanted != enrolling_version {
+                (enrolling, enrolling_version) = (Box::pin(self.keep_enrolled()), wanted);
+            }
+            self.remove_unneeded(upcoming).await;
             tokio::select! {
                 biased;
                 _ = changes.changed() => {}
-                () = self.keep_enrolled(upcoming) => {}
+                () = &mut enrolling => {}
             }
         }
+    }
+
+    /// Returns the upcoming key, or else the disk's key.
+    fn wanted_key(&self) -> Option<Arc<Locked>> {
+        let upcoming = self.upcoming.borrow().clone();
+        upcoming.or_else(|| self.disk_key.unlock_key().map(Arc::new))
     }
 
     /// Removes obsolete copies. Without a command that means all of them, because the operator then
@@ -99,11 +111,11 @@ impl Enrollment {
         }
     }
 
-    /// Enrolls the upcoming key, or else the disk's key, and then keeps testing it. Never returns.
-    async fn keep_enrolled(&self, upcoming: Option<Arc<Locked>>) {
+    /// Enrolls the wanted key, and then keeps testing it. Never returns.
+    async fn keep_enrolled(&self) {
         let mut retry = Duration::ZERO;
         while let Some(command) = &self.command
-            && let Some(key) = upcoming.clone().or_else(|| self.disk_key.unlock_key().map(Arc::new))
+            && let Some(key) = self.wanted_key()
         {
             let failure = self.enroll(command, &key).await.err().map(|error| chain(&error));
             retry = if failure.is_some() { UnlockCommand::backoff(retry) } else { Duration::ZERO };

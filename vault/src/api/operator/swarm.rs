@@ -9,7 +9,7 @@ use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
-use coffer_manager::{Locked, Manager, UnlockKeys};
+use coffer_manager::{LockProgress, Locked, Manager, UnlockKeys};
 use coffer_proto::v1::swarm_server::Swarm;
 use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, ApiPortRequest, ApiPortResponse,
@@ -341,10 +341,11 @@ impl Swarm for Daemon {
         _request: Request<AwaitLockRequest>,
     ) -> Result<Response<AwaitLockResponse>, Status> {
         let manager = self.manager()?;
-        let unconfirmed = Box::pin(manager.wait_for_disks()).await;
-        let unconfirmed = unconfirmed.map_err(|error| errors::of_locking(&error))?;
+        let progress = Box::pin(manager.wait_for_disks()).await;
+        let LockProgress { unconfirmed, unenrolled } =
+            progress.map_err(|error| errors::of_locking(&error))?;
         let old_audit = manager.locking().has_older_keys();
-        Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed }))
+        Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed, unenrolled }))
     }
 
     async fn rotate_keys(

@@ -31,6 +31,8 @@ fn managers_that_would_stay_locked_are_reported_everywhere() {
 
     set_command(first.node, FAILS);
     wait_for_warning(failing, &both);
+    let rotated = second.node.coffer(&["swarm", "unlock-key", "--rotate"]);
+    assert!(rotated.code == Some(0) && rotated.stderr.contains("would stay locked"), "{rotated:?}");
     set_command(first.node, WORKS);
     wait_until_cleared(failing, &both);
 }
