@@ -75,7 +75,8 @@ impl Site<'_> {
 
     fn create_service(&self, flags: &str, script: &str, args: &str) {
         let create = format!(
-            "service create -d --constraint node.role==worker --workdir {MOUNT_POINT} {flags} -- sh -c"
+            "service create -d --constraint node.role==worker --workdir {MOUNT_POINT} \
+             {flags} -- sh -c"
         );
         let words = create.split_whitespace().chain([script]).chain(args.split_whitespace());
         self.managers[0].coffer(&words.collect::<Vec<_>>()).succeeded();
@@ -99,7 +100,8 @@ impl Site<'_> {
 
     fn add_clients(&mut self, name: &str, replicas: usize, flags: &str) {
         let flags = format!(
-            "--name {name} --replicas {replicas} -e NAME={name}.{{{{.Task.Slot}}}} {flags} --secret {}",
+            "--name {name} --replicas {replicas} -e NAME={name}.{{{{.Task.Slot}}}} \
+             {flags} --secret {}",
             KINDS.join(" --secret ")
         );
         let servers: Vec<_> =
@@ -198,7 +200,7 @@ impl Site<'_> {
         self.wait_for_logins();
     }
 
-    /// Kills everything during a step that runs no job, so an operator starts the jobs to be killed.
+    /// Kills everything during a step. The step runs no jobs of its own, so this starts them first.
     #[track_caller]
     fn kill_all_during(&mut self, step: &str, rounds: usize) {
         self.wait_for_step(step, rounds);
