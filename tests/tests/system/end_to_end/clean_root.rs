@@ -133,12 +133,12 @@ impl Machine {
         Some(machine)
     }
 
-    /// Adds the files in an image's `/usr` that the machine does not have yet.
+    /// Adds an image's programs and libraries that the machine does not have yet.
     pub(crate) fn add_programs(&self, image: &Path) {
         let mut tar = clean(Path::new("tar"));
-        tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).arg("usr");
+        tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).args(["--exclude=./etc", "."]);
         Run::of(tar.current_dir(image), b"").assert_ok();
-        self.run("tar -xf /media/image.tar -C / --skip-old-files");
+        self.run("tar -xf /media/image.tar -C / --skip-old-files --keep-directory-symlink");
     }
 
     fn has_started(&self) -> bool {

@@ -66,7 +66,7 @@ fn state_copied_to_another_tpm_stays_locked() {
     Run::of(cp.arg("-a").arg(node.state_dir()).arg(copy.state_dir()), b"").assert_ok();
 
     let daemon = other.start_daemon(&copy);
-    wait_for_status(&copy, "integrity check failed");
+    wait_for_status(&copy, "key in TPM");
     assert_fails(&copy.coffer(&["secret", "read", "password"]), "needs to be unlocked");
 
     // The owner of a replaced mainboard types the key once.
@@ -84,10 +84,10 @@ fn tpm_refuses_after_boot_changes_or_during_lockout() {
     let Some(tools) = UnlockTools::for_test() else { return };
     let mut tpm = Device::tpm(&tools);
     tpm.run("printf key | ./recipe encrypt >bound").succeeded();
-    tpm.run("printf key | COFFER_TPM_PCRS= ./recipe encrypt >unbound").succeeded();
+    tpm.run("printf key | COFFER_TPM_PCRS=14 ./recipe encrypt >other").succeeded();
     tpm.run("echo other firmware | tpm2_pcrevent 7").succeeded();
     assert_fails(&tpm.run("./recipe decrypt <bound"), "policy");
-    assert_eq!(tpm.run("./recipe decrypt <unbound").stdout, "key");
+    assert_eq!(tpm.run("./recipe decrypt <other").stdout, "key");
 
     tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=1").succeeded();
     tpm.power_off();
@@ -150,7 +150,7 @@ fn unlock_recipes_refuse_unusable_settings() {
     let Some(tools) = UnlockTools::for_test() else { return };
     let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
     for (device, setting, reason) in [
-        (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "TPM"),
+        (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "Failed to initialize TCTI"),
         (&tang, "COFFER_TANG_SERVERS=", "no Tang server is configured"),
         (&tang, "COFFER_TANG_SERVERS=http://tang", "needs a URL"),
         (&tang, "COFFER_TANG_SERVERS='http://tang\"=/keys'", "must not contain quotes"),
@@ -166,6 +166,8 @@ fn unlock_recipes_work_under_the_packaged_unit() {
     let Some(machine) = Machine::for_test() else { return };
     let wait_for_success = |line: &str| wait_until(line, || machine.try_run(line).code == Some(0));
     machine.add_programs(&tools.image);
+    let wrapper = include_str!("tpm/systemd-creds");
+    machine.run(&format!("install /dev/fd/0 /usr/local/bin/systemd-creds <<'END'\n{wrapper}END"));
     machine.run("dpkg --install /media/coffer.deb && /usr/libexec/tangd-keygen /srv");
     machine.run(&format!("systemd-run --working-directory=/srv {SWTPM}"));
     machine.run("systemd-run socat TCP-LISTEN:80,fork 'EXEC:/usr/libexec/tangd /srv'");

@@ -105,18 +105,26 @@ impl<'a> Device<'a> {
         Run::of(&mut self.shell(line), b"")
     }
 
+    fn command(&self) -> Command {
+        let wrappers = source_tree().join("tests/tests/system/unattended/tpm");
+        let path = format!("{}:/usr/sbin:/usr/bin", wrappers.display());
+        let mut command = self.tools.command();
+        command.envs([self.setting(), ("PATH", path)]);
+        command
+    }
+
     fn shell(&self, line: &str) -> Command {
-        let (mut shell, (name, value)) = (self.tools.command(), self.setting());
+        let mut shell = self.command();
         shell.args(["sh", "-ec", line]).current_dir(self.scratch.folder());
-        shell.env(name, &value).env("TPM2TOOLS_TCTI", value);
+        shell.env("TPM2TOOLS_TCTI", self.setting().1);
         shell
     }
 
     /// Returns the command for a daemon that unlocks itself with this device.
     pub(super) fn cofferd(&self, node: &Node) -> Command {
-        let (plain, mut command) = (node.cofferd(), self.tools.command());
+        let (plain, mut command) = (node.cofferd(), self.command());
         command.arg(plain.get_program()).args(plain.get_args());
-        command.env("COFFERD_UNLOCK_COMMAND", self.recipe()).envs([self.setting()]);
+        command.env("COFFERD_UNLOCK_COMMAND", self.recipe());
         command
     }
 
