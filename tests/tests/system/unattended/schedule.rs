@@ -140,12 +140,10 @@ fn failing_hanging_and_flooding_jobs_only_cause_warnings() {
         (flood, "10m", "status 4"),
         ("exit 3", "10m", "status 3"),
     ] {
-        set_script(&node, script);
         if rotation(&node, "Step") != "idle" {
             as_root(&node, "secret rotate db --cancel");
-            // Canceling does not stop a run that hangs, and the next round would wait for it.
-            as_root(&node, "service update -d --force db-job");
         }
+        set_script(&node, script);
         as_root(&node, &format!("secret update db --rotate-timeout {timeout}"));
         refused(run(&node, ROUND), reason);
         assert!(as_root(&node, "status").contains(reason));

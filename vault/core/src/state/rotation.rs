@@ -10,10 +10,12 @@ pub use due::DueStep;
 
 use super::{Stamp, State};
 use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::id::ServiceId;
 use crate::secret::canary::Failure;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
 use crate::secret::{Class, Versioned};
-use crate::state::command::{NewVersion, Outcome, Refusal};
+use crate::service::task::TaskState;
+use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -100,6 +102,10 @@ impl State {
                 (rotation.step_at, rotation.retry_at) = (stamp.at, None);
                 format!("runs job {}", self.holder_name(job))
             }
+            DueStep::StopJob(job) => {
+                self.stop_job(stamp, job);
+                format!("stops an earlier run of job {}, which timed out", self.holder_name(job))
+            }
             DueStep::Fail(failure) => self.fail(stamp, rotation, failure),
             DueStep::RollOut(version) => self.roll_out(stamp, &secret, rotation, version)?,
             DueStep::Complete(version) => rotation.complete(version, stamp.at),
@@ -118,6 +124,12 @@ impl State {
                     .map_or_else(|| "is no longer stuck".to_owned(), |why| format!("stuck: {why}"))
             }
         })
+    }
+
+    fn stop_job(&mut self, stamp: &mut Stamp, job: ServiceId) {
+        let running = self.tasks.of_service(job).filter(|task| !task.status.state.has_ended());
+        let stops = running.map(|task| TaskChange::Desire(task.id, TaskState::Shutdown)).collect();
+        self.change_tasks(stamp, stops);
     }
 
     /// Adds the pending version. The older ones are destroyed at the same time, because the job is

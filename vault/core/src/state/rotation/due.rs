@@ -1,5 +1,7 @@
 //! Decides which step of a scheduled rotation is due.
 
+use std::sync::Arc;
+
 use super::after;
 use super::schedules::job_misfit;
 use crate::id::ServiceId;
@@ -8,7 +10,7 @@ use crate::schedule::JobProgress;
 use crate::secret::Versioned;
 use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::rotation::{Rotation, RoundStep};
-use crate::service::task::TaskState;
+use crate::service::task::{Task, TaskState};
 use crate::service::{Grant, Service};
 use crate::state::State;
 use crate::state::standby::Obstacle;
@@ -22,6 +24,8 @@ pub enum DueStep {
     /// Add a pending version, which the leader must generate.
     Create,
     RunJob(ServiceId),
+    /// Stop an earlier run of the job that has exceeded its time limit.
+    StopJob(ServiceId),
     /// Record that the job failed, and schedule another run.
     Fail(Failure),
     /// Activate this version, or start its canary.
@@ -114,6 +118,14 @@ impl<'a> Round<'a> {
     }
 
     fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
+        let hangs = |task: &Arc<Task>| {
+            task.desired == TaskState::Running
+                && !task.status.state.has_ended()
+                && self.now >= after(task.created_at, self.rotation.schedule.timeout_secs)
+        };
+        if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(hangs)) {
+            return Some(DueStep::StopJob(job.id));
+        }
         let obstacle =
             self.state.dependent_on_older(self.secret).or_else(|| self.earlier_run(job?));
         self.unless(obstacle, DueStep::Create)

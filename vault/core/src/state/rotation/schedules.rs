@@ -34,7 +34,7 @@ impl State {
             ),
             RotationChange::Start => ("requested".to_owned(), Some(started(known?, stamp.at)?)),
             RotationChange::Remove => {
-                self.cancel_round(&mut secret, known?.step)?;
+                self.cancel_round(stamp, &mut secret, &known?)?;
                 ("schedule removed".to_owned(), None)
             }
             RotationChange::Cancel => {
@@ -42,7 +42,7 @@ impl State {
                 if rotation.step == RoundStep::Idle {
                     return Err(invalid(format!("secret '{name}' has no rotation in progress")));
                 }
-                self.cancel_round(&mut secret, rotation.step)?;
+                self.cancel_round(stamp, &mut secret, &rotation)?;
                 rotation.end_round(stamp.at);
                 ("canceled".to_owned(), Some(rotation))
             }
@@ -117,14 +117,29 @@ impl State {
     }
 
     /// Takes back a round's version. An untested one is destroyed, so that no one can activate it.
-    fn cancel_round(&self, secret: &mut Versioned, step: RoundStep) -> Result<(), Refusal> {
+    fn cancel_round(
+        &mut self,
+        stamp: &mut Stamp,
+        secret: &mut Versioned,
+        rotation: &Rotation,
+    ) -> Result<(), Refusal> {
         let before = secret.clone();
-        match step {
+        match rotation.step {
             RoundStep::Testing { version, .. } => secret.destroy(version),
             RoundStep::Canary { .. } => self.make_current(secret, before.current()),
             RoundStep::Idle | RoundStep::Waiting | RoundStep::Halted { .. } => {}
         }
-        self.protect_grants(Class::Secret, &before, secret)
+        self.protect_grants(Class::Secret, &before, secret)?;
+        // A caller who may not change the job can stop only a run that tests this round's version.
+        if let RoundStep::Testing { since_index, .. } = rotation.step
+            && let Some(name) = &rotation.schedule.job
+            && let Some(job) = self.service_named(name.as_str())
+            && job.spec_index > since_index
+            && job_misfit(job, secret).is_none()
+        {
+            self.stop_job(stamp, job.id);
+        }
+        Ok(())
     }
 
     /// Returns the reason that a round could not generate the secret's next value.

@@ -132,6 +132,8 @@ fn earlier_run_delays_a_round_and_proves_nothing() {
     assert_eq!(world.take_steps(), ["started"]);
     world.now = world.later(60);
     assert!(world.take_steps()[0].starts_with("stuck: an earlier run of job shop-job"));
+    world.now = world.later(540);
+    assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job, which timed out"]);
     world.exit(task, 0);
     assert_eq!(world.take_steps(), ["created v2", "runs job shop-job"]);
 }
@@ -273,7 +275,7 @@ fn users_alternate_and_other_fields_are_kept() {
 fn manual_write_cannot_displace_a_version_in_use() {
     let mut world = due(daily("shop-job"));
     world.root([write(2), create(following("shop-old", "1"))]);
-    assert!(world.error_for("dev", write(3)).contains("would disable it"));
+    assert!(world.apply(None, write(3)).unwrap_err().to_string().contains("would disable it"));
     world.root([ask(RotationChange::Remove), write(3)]);
 }
 
@@ -289,13 +291,13 @@ fn round_waits_for_the_schedules_former_job() {
 }
 
 #[test]
-fn recreated_job_gets_its_full_time() {
+fn repaired_job_gets_its_full_time() {
     let mut world = due(daily("shop-job"));
     world.take_steps();
-    world.root([Action::Service(ServiceAction::Remove(id_of("shop-job").into()))]);
+    world.root([update(ServiceSpec { replicas: 0, ..job() })]);
     world.take_steps();
     assert_eq!(world.rotation().trouble.as_ref().unwrap().service, "shop-job");
     world.now = world.later(DAY);
-    world.root([create(job())]);
+    world.root([update(job())]);
     assert_eq!(world.take_steps(), ["is no longer stuck"]);
 }
