@@ -4,17 +4,23 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coffer_http::{Body, HttpError};
 use coffer_os::simulation::Wire;
 use coffer_pki::url::HttpsUrl;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, Response};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::lookup_host;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+
+/// How long to wait for one address before also trying the next, as RFC 8305 recommends.
+const HEAD_START: Duration = Duration::from_millis(250);
 
 /// An error from an HTTPS request.
 #[derive(Debug, thiserror::Error)]
@@ -80,13 +86,17 @@ pub(super) async fn start_request(
     if status.is_success() { Ok(response) } else { Err(HttpsError::Status(status.as_u16())) }
 }
 
+/// Races the addresses, so that one that drops packets does not use up the caller's time.
 async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
-    let mut dialled = Err(io::ErrorKind::NotFound.into());
-    for addr in addrs {
-        dialled = Wire::connect(*addr).await;
-        if dialled.is_ok() {
-            break;
+    let (mut untried, mut racing) = (addrs.iter(), FuturesUnordered::new());
+    let mut last_error = io::ErrorKind::NotFound.into();
+    loop {
+        racing.extend(untried.next().copied().map(Wire::connect));
+        match timeout(HEAD_START, racing.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => last_error = error,
+            Ok(None) => return Err(last_error),
+            Err(_elapsed) => {}
         }
     }
-    dialled
 }
