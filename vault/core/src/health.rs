@@ -205,8 +205,8 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);
     own.extend(facts.peer_warnings.iter().cloned());
-    own.sort_by(|one, other| one.text.cmp(&other.text));
-    own.dedup();
+    own.sort_by(|one, other| (&one.text, &one.topic.id).cmp(&(&other.text, &other.topic.id)));
+    own.dedup_by(|one, other| one.text == other.text);
     all.append(&mut own);
     all.sort_by_key(|warning| !warning.is_urgent);
     all
@@ -263,7 +263,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
-            Topic::of("memory-full"),
+            Topic::on("memory-full", name),
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         all.push(warning(
@@ -274,7 +274,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
-            Topic::of("memory-low"),
+            Topic::on("memory-low", name),
         ));
     }
 }
@@ -285,7 +285,7 @@ fn forged(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
             "run coffer swarm ca --rotate --compromised, then investigate how the key leaked",
-            Topic::of("root-key-leaked"),
+            Topic::on("root-key-leaked", &facts.hostname),
         ));
     }
 }

@@ -8,6 +8,7 @@ mod endpoint;
 mod message;
 mod outbox;
 mod tracker;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,6 +99,12 @@ impl Webhook {
             self.queue.remove(self.newest_of_busiest());
             self.count_dropped(1, now);
         }
+    }
+
+    /// Queues an event in place of any that its source has queued.
+    pub(crate) fn supersede(&mut self, event: QueuedEvent, now: Timestamp) {
+        self.queue.retain(|old| old.source != event.source);
+        self.enqueue(event, now);
     }
 
     /// Returns the position of the event to drop. A tenant owns all names with some prefix, so this

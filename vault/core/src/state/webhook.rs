@@ -58,7 +58,7 @@ impl State {
     pub(super) fn notify_access_request(&mut self, change: &PolicyChange) {
         if let PolicyChange::Request(RequestChange::Open(id, wanted)) = change {
             let message = |cluster, at| Message::access_requested(cluster, at, *id, wanted);
-            self.notify(format!("identity {}", wanted.subject), message);
+            self.notify(format!("identity {}", wanted.subject), message, Webhook::enqueue);
         }
     }
 
@@ -72,14 +72,19 @@ impl State {
         {
             let (name, reason) = (secret.name.as_str(), &trouble.reason);
             let message = |cluster, at| Message::rotation_failed(cluster, at, name, reason);
-            self.notify(format!("secret {name}"), message);
+            self.notify(format!("secret {name}"), message, Webhook::supersede);
         }
     }
 
-    fn notify(&mut self, source: String, message: impl FnOnce(ClusterId, Timestamp) -> Message) {
+    fn notify(
+        &mut self,
+        source: String,
+        message: impl FnOnce(ClusterId, Timestamp) -> Message,
+        add: fn(&mut Webhook, QueuedEvent, Timestamp),
+    ) {
         let now = self.clock;
         if let Some((cluster, webhook)) = self.webhook_mut() {
-            webhook.enqueue(QueuedEvent { source, message: message(cluster, now) }, now);
+            add(webhook, QueuedEvent { source, message: message(cluster, now) }, now);
         }
     }
 }

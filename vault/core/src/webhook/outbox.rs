@@ -2,24 +2,23 @@
 //! a monotonic clock.
 
 use super::tracker::{Observation, Tracker};
+use super::turns::Turns;
 use super::{Message, Progress, Webhook};
-use crate::health::{Facts, leaderless_warnings, warnings};
+use crate::health::{Facts, leaderless_warnings, own_warnings, warnings};
 use crate::id::ClusterId;
 
 /// The longest delay between attempts.
 const RETRY_SECS_MAX: u64 = 60;
 /// The number of consecutive failures after which `coffer status` warns.
 const FAILURES_REPORTED: u32 = 3;
-/// The interval between health checks. It grows by a second for every `NAMES_PER_SEC` names in the
-/// warnings, so that tracking them takes a bounded share of the time.
+/// The interval between health checks.
 const CHECK_SECS: u64 = 2;
-const NAMES_PER_SEC: usize = 5_000;
 
 /// The result of a delivery attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Attempt {
     Delivered,
-    /// The receiver refuses this particular message, so retrying would block all others.
+    /// The receiver refuses this particular message, so retrying is pointless.
     Rejected,
     Failed(String),
 }
@@ -40,6 +39,7 @@ pub struct Outbox {
 struct Leadership {
     term: u64,
     warnings: Tracker,
+    turns: Turns,
     /// The progress that has not been replicated yet.
     progress: Progress,
     /// Whether an event is sent next. Events and warnings take turns.
@@ -82,28 +82,44 @@ impl Outbox {
             warnings: Tracker::resume(&webhook.reported, secs),
             progress: Progress { failure: webhook.status.failure.clone(), ..Progress::default() },
             prefers_event: false,
+            turns: Turns::default(),
         });
-        let warnings = warnings(facts);
-        let names: usize = warnings.iter().map(|one| one.topic.names.len()).sum();
-        let pause_secs = u64::try_from(names / NAMES_PER_SEC).unwrap_or_default();
-        self.check_secs = self.check_secs.saturating_add(pause_secs);
+        let mut warnings = warnings(facts);
+        // That list merges identical warnings of several managers, but each ends on its own.
+        warnings.extend(own_warnings(facts));
+        warnings.extend_from_slice(&facts.peer_warnings);
         leadership.warnings.observe(warnings, &now);
     }
 
     /// Returns the message to send now, if there is one.
-    pub fn next_message(&self, webhook: &Webhook, secs: u64) -> Option<Message> {
-        let of_leader = self.leadership.as_ref().and_then(|leadership| {
-            let mut events = webhook.queue.iter().map(|event| &event.message);
-            let event = events.find(|one| !leadership.progress.finished.contains(one.id()));
-            let warning = leadership.warnings.next_message();
-            if leadership.prefers_event { event.or(warning) } else { warning.or(event) }
-        });
-        self.own.next_message().or(of_leader).filter(|_| secs >= self.retry_secs).cloned()
+    pub fn next_message(&mut self, webhook: &Webhook, secs: u64) -> Option<Message> {
+        if secs < self.retry_secs {
+            return None;
+        }
+        if let Some(own) = self.own.next_message() {
+            return Some(own.clone());
+        }
+        let Leadership { warnings, turns, progress, prefers_event, .. } =
+            self.leadership.as_mut()?;
+        let events =
+            webhook.queue.iter().filter(|one| !progress.finished.contains(one.message.id()));
+        let warning = warnings.next_message();
+        let event = turns.next_event(events, secs).filter(|_| *prefers_event || warning.is_none());
+        *prefers_event = event.is_none();
+        let Some(event) = event else { return warning.cloned() };
+        turns.start(event);
+        Some(event.message.clone())
     }
 
-    /// Takes the result of sending a message.
+    /// Takes the result of sending the message that [`Self::next_message`] returned last.
     pub fn attempted(&mut self, message: &Message, attempt: Attempt, secs: u64) {
-        if let Attempt::Failed(reason) = attempt {
+        let (is_delivered, mut should_retry) = (attempt == Attempt::Delivered, true);
+        if let Some(Leadership { warnings, turns, .. }) = &mut self.leadership {
+            warnings.postpone(message, secs);
+            turns.attempted(message, is_delivered);
+            should_retry = !turns.is_undeliverable(message);
+        }
+        if should_retry && let Attempt::Failed(reason) = attempt {
             return self.failed(reason, secs);
         }
         self.failures = 0;
@@ -111,10 +127,11 @@ impl Outbox {
         let Some(leadership) = &mut self.leadership else { return };
         let (progress, is_warning) =
             (&mut leadership.progress, is_own || leadership.warnings.finish(message));
-        leadership.prefers_event = is_warning;
-        progress.finished.extend((!is_warning).then(|| message.id().to_owned()));
+        if !is_warning {
+            leadership.turns.finish(secs);
+            progress.finished.insert(message.id().to_owned());
+        }
         progress.failure = None;
-        let is_delivered = attempt == Attempt::Delivered;
         let count = if is_delivered { &mut progress.delivered } else { &mut progress.dropped };
         *count = count.saturating_add(1);
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::health::{Facts, ManagerFacts, Topic, Warning};
+use crate::health::{Facts, ManagerFacts, Topic, Warning, own_warnings};
 use crate::id::ClusterId;
 use crate::state::tests::sealed;
 
@@ -21,7 +21,7 @@ fn event(secret: &str) -> QueuedEvent {
     QueuedEvent { source: secret.to_owned(), message }
 }
 
-/// A manager with a receiver and a clock.
+/// A manager with a receiver and a clock. The receiver fails on the word "blocked".
 struct Sender {
     webhook: Webhook,
     outbox: Outbox,
@@ -64,7 +64,8 @@ impl Sender {
             self.outbox.observe((cluster(), &self.webhook), &self.facts, self.term, secs);
         }
         let message = self.outbox.next_message(&self.webhook, secs)?;
-        self.outbox.attempted(&message, self.response.clone(), secs);
+        let blocked = message.body().contains("blocked").then(|| Attempt::Failed("403".into()));
+        self.outbox.attempted(&message, blocked.unwrap_or_else(|| self.response.clone()), secs);
         if let Some(progress) = self.outbox.progress(&self.webhook).filter(|_| self.can_write) {
             self.webhook.record(progress, Timestamp::default());
             self.outbox.recorded();
@@ -180,6 +181,72 @@ fn outage_backs_off_and_loses_nothing() {
     sender.response = Attempt::Delivered;
     assert_eq!(sender.run(70), ["warning.began", "rotation.failed", "warning.ended"]);
     assert_eq!(sender.webhook.status, DeliveryStatus { delivered: 3, ..Default::default() });
+}
+
+#[test]
+fn failing_messages_are_overtaken_and_then_dropped() {
+    let mut sender = Sender::new();
+    sender.facts.services.crashing = vec!["blocked".into()];
+    sender.webhook.queue.push(event("blocked"));
+    sender.run(600);
+    sender.facts.is_rotating = true;
+    for (delivered, name) in [(1, "db"), (2, "web")] {
+        sender.run(300);
+        assert_eq!(
+            (sender.webhook.status.delivered, sender.webhook.status.dropped),
+            (delivered, 0)
+        );
+        sender.webhook.queue.push(event(name));
+    }
+    sender.run(300);
+    assert_eq!((sender.webhook.status.delivered, sender.webhook.status.dropped), (3, 2));
+    assert_eq!(sender.run(300), NOTHING);
+}
+
+#[test]
+fn identical_warnings_are_tracked_for_each_manager() {
+    for memory_used in [900, 1_000] {
+        let mut sender = Sender::new();
+        for name in ["b", "c"] {
+            let (hostname, forged) = (name.into(), Some("node".into()));
+            let facts = Facts { hostname, forged, memory_used, ..Sender::new().facts };
+            sender.facts.peer_warnings.extend(own_warnings(&facts));
+        }
+        assert_eq!(sender.run(10), ["warning.began"; 4]);
+        assert_eq!(sender.webhook.reported.keys().filter(|id| id.ends_with("/c")).count(), 2);
+    }
+}
+
+#[test]
+fn prefixes_take_turns() {
+    let mut sender = Sender::new();
+    sender.webhook.queue.extend((0..200).map(|number| event(&format!("shed-{number}"))));
+    sender.webhook.queue.push(event("shop"));
+    sender.run(2);
+    assert_eq!(sender.last["data"]["secret"], "shop");
+}
+
+#[test]
+fn repeated_failures_of_a_secret_are_merged_and_rate_limited() {
+    let mut sender = Sender::new();
+    for _ in 0..100 {
+        sender.webhook.supersede(event("db"), Timestamp::default());
+        sender.run(1);
+    }
+    assert_eq!((sender.webhook.status.delivered, sender.webhook.queue.len()), (7, 1));
+}
+
+#[test]
+fn long_listing_delays_only_itself() {
+    let mut sender = Sender::new();
+    sender.facts.services.crashing = (0..60_000).map(|number| format!("s{number}")).collect();
+    sender.facts.memory_used = 900;
+    assert_eq!(sender.run(12), ["warning.began"]);
+    assert_eq!(sender.last["data"]["warning"], "memory-low/a");
+    assert_eq!(sender.run(12), ["warning.began"]);
+    sender.facts.services.crashing.clear();
+    assert_eq!(sender.run(6), NOTHING);
+    assert_eq!(sender.run(6), ["warning.ended"]);
 }
 
 #[test]

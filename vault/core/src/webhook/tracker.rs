@@ -20,8 +20,11 @@ const BEGIN_SECS: u64 = 4;
 const END_SECS: u64 = 10;
 /// The additional time that a new leader has to detect the problems that the last one reported.
 const TAKEOVER_SECS: u64 = 20;
-/// The limit on messages about one warning, for a warning that keeps coming back or changing.
-const MESSAGE_RATE: Rate = Rate { burst: 6, every_secs: 60 };
+/// A warning's names are compared a second less often for every this many of them, so that it takes
+/// a bounded share of the time.
+const NAMES_PER_SEC: usize = 5_000;
+/// The limit on messages about one warning, or from one source of events.
+pub(super) const MESSAGE_RATE: Rate = Rate { burst: 6, every_secs: 60 };
 /// The maximum number of names in each list of a message.
 const NAMES_LISTED: usize = 20;
 
@@ -38,6 +41,8 @@ struct TrackedWarning {
     pending: Option<PendingMessage>,
     /// The time at which the warning ends unless it is seen again.
     ends_secs: u64,
+    /// The time until which changes other than the end are ignored.
+    paused_secs: u64,
     messages: TokenBucket,
 }
 
@@ -54,7 +59,7 @@ struct ActiveWarning {
 
 struct PendingMessage {
     message: Message,
-    created_secs: u64,
+    queued_secs: u64,
     /// The receiver's knowledge once it has the message.
     result: Option<ReportedWarning>,
 }
@@ -101,10 +106,18 @@ impl Tracker {
         self.0.values().any(TrackedWarning::is_open)
     }
 
-    /// Returns the oldest pending message.
+    /// Returns the pending message that has waited longest.
     pub(super) fn next_message(&self) -> Option<&Message> {
         let pending = self.0.values().filter_map(|one| one.pending.as_ref());
-        pending.min_by_key(|one| one.created_secs).map(|one| &one.message)
+        pending.min_by_key(|one| one.queued_secs).map(|one| &one.message)
+    }
+
+    /// Lets the other pending messages go first.
+    pub(super) fn postpone(&mut self, message: &Message, secs: u64) {
+        let mut pending = self.0.values_mut().filter_map(|one| one.pending.as_mut());
+        if let Some(one) = pending.find(|one| one.message == *message) {
+            one.queued_secs = secs.saturating_add(1);
+        }
     }
 
     /// Marks a message as sent, and returns whether it was pending here.
@@ -127,7 +140,15 @@ impl TrackedWarning {
     fn new(secs: u64) -> Self {
         let (active, reported, reported_names, pending) = Default::default();
         let messages = TokenBucket::new(MESSAGE_RATE, secs);
-        Self { active, reported, reported_names, pending, ends_secs: secs, messages }
+        Self {
+            active,
+            reported,
+            reported_names,
+            pending,
+            ends_secs: secs,
+            paused_secs: secs,
+            messages,
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -136,18 +157,26 @@ impl TrackedWarning {
 
     fn see(&mut self, warning: Warning, secs: u64) {
         self.ends_secs = secs.saturating_add(END_SECS);
+        if secs < self.paused_secs {
+            return;
+        }
+        let ends_secs = self.ends_secs.saturating_add(pause_secs(warning.topic.names.len()));
         let new = ActiveWarning { first_seen_secs: secs, ..ActiveWarning::default() };
         let active = self.active.get_or_insert(new);
         (active.text, active.hint) = (one_line(&warning.text), one_line(&warning.hint));
         (active.is_urgent, active.last_seen_secs) = (warning.is_urgent, secs);
-        active.names.extend(warning.topic.names.into_iter().map(|name| (name, self.ends_secs)));
+        active.names.extend(warning.topic.names.into_iter().map(|name| (name, ends_secs)));
     }
 
     fn advance(&mut self, id: &str, now: &Observation<'_>) {
         let has_ended = now.secs >= self.ends_secs;
+        if !has_ended && now.secs < self.paused_secs {
+            return;
+        }
         self.active.take_if(|_| has_ended);
         if let Some(active) = &mut self.active {
             active.names.retain(|_, ends_secs| active.last_seen_secs < *ends_secs);
+            self.paused_secs = now.secs.saturating_add(pause_secs(active.names.len()));
         }
         if self.pending.is_none() && self.messages.has_tokens(now.secs) {
             self.pending = if has_ended { self.ending(id, now) } else { self.update(id, now) };
@@ -161,7 +190,7 @@ impl TrackedWarning {
         let data = json!({ "warning": id, "message": text, "manager": manager });
         let text = format!("Resolved: {text}");
         let message = Message::new(now.cluster, now.time(), "warning.ended", &text, &data);
-        Some(PendingMessage { message, created_secs: now.secs, result: None })
+        Some(PendingMessage { message, queued_secs: now.secs, result: None })
     }
 
     /// Returns a message if the warning is new, or if its names or urgency have changed.
@@ -204,7 +233,7 @@ impl TrackedWarning {
         });
         Some(PendingMessage {
             message: Message::new(now.cluster, now.time(), kind, &lines.join("\n"), &data),
-            created_secs: now.secs,
+            queued_secs: now.secs,
             result: Some(ReportedWarning { text: text.clone(), digest }),
         })
     }
@@ -214,6 +243,10 @@ impl Observation<'_> {
     fn time(&self) -> Timestamp {
         Timestamp::from_nanos(self.facts.now_secs.saturating_mul(1_000_000_000))
     }
+}
+
+fn pause_secs(names: usize) -> u64 {
+    u64::try_from(names / NAMES_PER_SEC).unwrap_or_default()
 }
 
 /// Chooses which of the sorted names to list. It prefers those that start a new prefix, so that one
