@@ -1,4 +1,5 @@
 //! Cuts the power of three managers and their TPMs or Tang servers, and loses unflushed writes.
+//! By default, the power fails only as `disk.key` is replaced. `.ci/long unlock` covers every step.
 
 use std::process::Stdio;
 
@@ -88,10 +89,16 @@ fn rotation_steps(old: usize) -> [String; 5] {
     ]
 }
 
-fn lose_power_at_each_step(devices: Vec<Device<'_>>) {
+fn survive_power_losses(devices: Vec<Device<'_>>) {
     let Some(nodes) = cluster::nodes() else { return };
     let Some(mut rack) = Rack::new(&nodes, devices) else { return };
     rack.wait_until_healthy(1);
+    if std::env::var_os("COFFER_EVERY_STEP").is_none() {
+        rack.rotate_until(&rotation_steps(1)[..4]);
+        rack.power_cycle();
+        rack.wait_until_healthy(2);
+        return;
+    }
     rack.power_cycle();
     rack.wait_until_healthy(1);
 
@@ -109,13 +116,13 @@ fn lose_power_at_each_step(devices: Vec<Device<'_>>) {
 }
 
 #[test]
-fn tpm_unlocks_after_power_loss_at_each_rotation_step() {
+fn tpm_unlocks_after_power_loss_during_key_rotation() {
     let Some(tools) = UnlockTools::for_test() else { return };
-    lose_power_at_each_step((0..3).map(|_| Device::tpm(&tools)).collect());
+    survive_power_losses((0..3).map(|_| Device::tpm(&tools)).collect());
 }
 
 #[test]
-fn tang_unlocks_after_power_loss_at_each_rotation_step() {
+fn tang_unlocks_after_power_loss_during_key_rotation() {
     let Some(tools) = UnlockTools::for_test() else { return };
-    lose_power_at_each_step(vec![Device::tang(&tools)]);
+    survive_power_losses(vec![Device::tang(&tools)]);
 }
