@@ -56,7 +56,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         Command::Swarm(command) => swarm_command(&host()?, command).await,
         Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
         Command::Secret(SecretCommand::Shared(command)) => {
-            Box::pin(versioned::run(&host()?, Class::Secret, command)).await
+            Box::pin(versioned::run(&host()?, Class::Secret, *command)).await
         }
         Command::Secret(SecretCommand::Undelete { prefix, version, references }) => {
             Box::pin(versioned::trash::undelete(&host()?, prefix, version, &references)).await

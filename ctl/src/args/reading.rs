@@ -16,7 +16,7 @@ use super::{ValueCommand, parse_filter};
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     #[command(flatten)]
-    Shared(ValueCommand),
+    Shared(Box<ValueCommand>),
     /// Restore removed secrets with all their versions
     #[command(
         after_help = "Requires the 'write' permission. Fails if the name is in use again.\n\nExamples:\n  coffer secret undelete db-password\n  coffer secret undelete --prefix prod/shop/"

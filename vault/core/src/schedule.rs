@@ -259,11 +259,11 @@ impl<'a> Planner<'a> {
         for task in slot.live() {
             match self.eligibility_for(service, task.node) {
                 NodeEligibility::Gone if !self.state.is_awaited_by_rotation(task) => {
-                    self.push(TaskChange::Orphan(task.id))
+                    self.push(TaskChange::Orphan(task.id));
                 }
                 // Mark the task for shutdown, so that the node stops it if it comes back.
                 NodeEligibility::Gone | NodeEligibility::Lost => {
-                    self.desire(task, TaskState::Shutdown)
+                    self.desire(task, TaskState::Shutdown);
                 }
                 NodeEligibility::Draining => {
                     self.desire(task, TaskState::Shutdown);

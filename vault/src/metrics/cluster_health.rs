@@ -82,6 +82,7 @@ impl ClusterHealth {
         let last_index = standing.last_index;
         let managers = managers(manager, &view, &standing, answers);
         let state = &view.state;
+        let cluster = state.cluster();
         let missing = managers.iter().filter(|one| !has_leader && one.facts.has_missed_call);
         let facts = Facts {
             now_secs: clock::now().secs(),
@@ -101,7 +102,7 @@ impl ClusterHealth {
                 .iter()
                 // Certificate expiry times are unknown until the first state has been replicated
                 // here.
-                .filter(|_| state.cluster().is_some())
+                .filter(|_| cluster.is_some())
                 .map(|one| one.facts.clone())
                 .collect(),
             root_expiry_secs: manager.root_expiry_secs(),
@@ -111,26 +112,20 @@ impl ClusterHealth {
             memory_used: state.whole_memory_bytes(),
             memory_budget: manager.memory_budget(),
             is_rotating: state.oldest_epoch() != state.wanted_epoch(),
-            has_autolock: state.cluster().is_some_and(|one| one.unlock_key.is_some()),
-            is_unlock_key_pending: state
-                .cluster()
-                .is_some_and(|one| one.pending_unlock_key.is_some()),
+            has_autolock: cluster.is_some_and(|one| one.unlock_key.is_some()),
+            is_unlock_key_pending: cluster.is_some_and(|one| one.pending_unlock_key.is_some()),
             unlock: unlock_facts(manager, &managers, answers),
-            founded_secs: state.cluster().map_or(u64::MAX, |one| one.meta.created_at.secs()),
+            founded_secs: cluster.map_or(u64::MAX, |one| one.meta.created_at.secs()),
             forged: manager.meters().forged.seen().1,
             is_root_known_to_former: state.pending_actions().root_rotation.is_some()
-                && state.cluster().is_some_and(|cluster| cluster.root_key.is_some()),
-            is_api_root_known_to_former: state
-                .cluster()
+                && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
+            is_api_root_known_to_former: cluster
                 .and_then(|one| one.api_root.as_ref())
                 .is_some_and(|root| root.is_known_to_former_manager),
             api: manager.meters().clients.facts(),
-            audit_findings: state
-                .cluster()
-                .map(|one| one.audit.findings.clone())
-                .unwrap_or_default(),
+            audit_findings: cluster.map(|one| one.audit.findings.clone()).unwrap_or_default(),
             audit_sinks: manager.audit().sinks(),
-            backups: state.cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default(),
+            backups: cluster.map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             webhook: state.webhook().map(|one| one.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),

@@ -209,7 +209,7 @@ fn identical_warnings_are_tracked_for_each_manager() {
         let mut sender = Sender::new();
         for name in ["b", "c"] {
             let (hostname, forged) = (name.into(), Some("node".into()));
-            let facts = Facts { hostname, forged, memory_used, ..Sender::new().facts };
+            let facts = Facts { hostname, memory_used, forged, ..Sender::new().facts };
             sender.facts.peer_warnings.extend(own_warnings(&facts));
         }
         assert_eq!(sender.run(10), ["warning.began"; 4]);

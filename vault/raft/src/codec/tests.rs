@@ -158,17 +158,7 @@ fn status() -> TaskStatus {
 fn actions() -> Vec<(&'static str, Action)> {
     let (service, task) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([6; 17]));
     let node = NodeId::from_entropy([2; 17]);
-    let secret = NewObject {
-        id: ObjectId::from_entropy([4; 17]),
-        name: name("db"),
-        labels: labels(),
-        limit: VersionLimit::parse(7).unwrap(),
-        is_template: false,
-        driver: None,
-        sealed: sealed(7),
-        form: Form::default(),
-        expiry: ExpiryChange::default(),
-    };
+    let secret = new_secret();
     let id = secret.id;
     let version = NewVersion {
         id,
@@ -232,6 +222,20 @@ fn actions() -> Vec<(&'static str, Action)> {
         ("change-tasks", Action::Service(ServiceAction::ChangeTasks(changes))),
         ("report-tasks", Action::Service(ServiceAction::ReportTasks(node, vec![report]))),
     ]
+}
+
+fn new_secret() -> NewObject {
+    NewObject {
+        id: ObjectId::from_entropy([4; 17]),
+        name: name("db"),
+        labels: labels(),
+        limit: VersionLimit::parse(7).unwrap(),
+        is_template: false,
+        driver: None,
+        sealed: sealed(7),
+        form: Form::default(),
+        expiry: ExpiryChange::default(),
+    }
 }
 
 fn destroy(id: ObjectId, is_forced: bool) -> DestroyVersion {

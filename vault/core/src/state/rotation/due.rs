@@ -164,25 +164,22 @@ impl<'a> Round<'a> {
     }
 
     fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
-        if let Some(job) = job {
-            // Every task of a later run had the pending version, whoever started that run.
-            let is_new = job.spec_index > since;
-            let progress = JobProgress::of(self.state, job);
-            if !is_new || progress.completed < job.spec.replicas {
-                return if is_new && self.rotation.retry_at.is_none() {
-                    self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
-                } else {
-                    self.when_retry_is_due(DueStep::RunJob(job.id))
-                };
-            }
-            // An operator repaired the job, so there is no reason to wait for the next attempt.
-            let trouble =
-                self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
-            if trouble.is_some_and(|trouble| trouble.service == job.spec.name.as_str()) {
-                return Some(DueStep::Report(None));
-            }
+        let roll_out =
+            || self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version));
+        let Some(job) = job else { return roll_out() };
+        // Every task of a later run had the pending version, whoever started that run.
+        let is_new = job.spec_index > since;
+        let progress = JobProgress::of(self.state, job);
+        let failure = self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
+        if is_new && progress.completed >= job.spec.replicas {
+            // If an operator repaired the job, there is no reason to wait for the next attempt.
+            let is_repaired = failure.is_some_and(|one| one.service == job.spec.name.as_str());
+            if is_repaired { Some(DueStep::Report(None)) } else { roll_out() }
+        } else if is_new && failure.is_none() {
+            self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
+        } else {
+            self.when_retry_is_due(DueStep::RunJob(job.id))
         }
-        self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version))
     }
 
     /// Describes the failure of the job's current run. It leaves out the task's own error, which can

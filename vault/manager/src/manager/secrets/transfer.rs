@@ -88,7 +88,7 @@ impl Manager {
             let expected = Some(secret.meta.version_index);
             // Zero keeps the restored value from inheriting a newer value's date.
             let has_dates = !secret.expiry().dates.is_empty();
-            let expires = expiry.date.or(has_dates.then(Timestamp::default));
+            let expires = expiry.date.or_else(|| has_dates.then(Timestamp::default));
             versions.push(NextVersion { reference, value, is_object, expected, expires });
             existing.push(name);
         }
