@@ -22,8 +22,9 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
 use crate::{out, random};
 
+const DATE_NOT_SET: &str = "warning: an unchanged value keeps its expiry date; to change only the date: coffer secret update --expires DATE NAME";
 const DATE_INHERITED: &str = "warning: the new version keeps the old expiry date; if you renewed the key, change the date: coffer secret update --expires DATE NAME";
-const DATE_NOT_INHERITED: &str = "warning: the old value had an expiry date, but the new one has none; once it is current, set one: coffer secret update --expires DATE NAME";
+const DATE_NOT_INHERITED: &str = "warning: the old value had an expiry date, but the new one has none; to set one on the current version: coffer secret update --expires DATE NAME";
 
 /// Settings applied to every object in a create request.
 #[derive(Default)]
@@ -166,6 +167,9 @@ impl Client {
             out::error_line(format_args!(
                 "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
             ));
+        }
+        if rotation.expires.is_some() && answer.numbers.contains(&0) {
+            out::error_line(DATE_NOT_SET);
         }
         if answer.replaces_dated && rotation.expires.is_none() {
             let is_raw = rotation.content == Content::Raw;

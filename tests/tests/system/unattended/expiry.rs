@@ -113,3 +113,13 @@ fn expiry_is_hidden_from_other_teams() {
     refused(ann.coffer("secret update --expires never shop-key"), "may not");
     daemon.stop();
 }
+
+#[test]
+fn unchanged_value_warns_that_its_date_was_kept() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    node.secret("key", b"same");
+    let file = node.scratch().file("value", b"same");
+    let run = node.coffer(&["secret", "rotate", "--expires", "90d", "key", file.to_str().unwrap()]);
+    assert!(run.stderr.contains("coffer secret update --expires"), "{run:?}");
+}

@@ -34,7 +34,7 @@ pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
         all.push(warning(
             true,
             format!("the unlock command has not unlocked this manager: {failure}"),
-            "cofferd keeps trying; fix the cause, or type the key: coffer swarm unlock",
+            "if the cause cannot be fixed, type the key: coffer swarm unlock",
             Topic::of("unlock-failed"),
         ));
     }

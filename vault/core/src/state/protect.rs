@@ -15,7 +15,7 @@ use crate::state::command::Refusal;
 enum Breakage<'a> {
     #[error("it would have no readable version")]
     NoVersion,
-    #[error("version {0} is raw bytes instead of a JSON object")]
+    #[error("version {0} is raw bytes instead of a JSON object (see --json)")]
     Raw(u32),
     #[error("version {0} is a JSON object instead of raw bytes")]
     Object(u32),
