@@ -51,7 +51,7 @@ read_login() {
 	esac
 	case $password in '' | *[!A-Za-z0-9]*) false ;; esac && [ ${#password} -le 1024 ] ||
 		fail "the password in $file must have 1 to 1024 letters and digits, so nothing was" \
-			"changed; replace or roll back that version of the secret"
+			"changed; make a valid version current, and destroy this one or start a round"
 	[ $# != 1 ] || user=${user:-$1}
 	for allowed; do
 		[ "$user" != "$allowed" ] || return 0

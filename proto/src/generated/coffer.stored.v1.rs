@@ -309,6 +309,8 @@ pub struct SecretRotation {
     pub retry_at: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "15")]
     pub trouble: ::core::option::Option<CanaryFailure>,
+    #[prost(uint32, tag = "16")]
+    pub trusted_version: u32,
     #[prost(oneof = "secret_rotation::Step", tags = "7, 8, 9, 10, 11")]
     pub step: ::core::option::Option<secret_rotation::Step>,
 }

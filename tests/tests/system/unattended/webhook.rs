@@ -121,9 +121,12 @@ fn restore_keeps_the_webhook_but_not_its_queue() {
     let (daemon, receiver) = (old.start_cluster(), Receiver::start());
     receiver.subscribe(&old);
     receiver.respond_with(Some(503));
+    old.coffer(&words("secret create early --generate --rotate-every 1d --rotate-job later"))
+        .succeeded();
     old.coffer(&words("secret create db --generate --rotate-every 1s --rotate-job missing"))
         .succeeded();
     wait_until("a delivery fails", || !receiver.attempts("rotation.failed", "").is_empty());
+    assert!(receiver.attempts("rotation.failed", "early").is_empty(), "no round is due");
     let file = backup::save(&old, "backup");
     daemon.stop();
 

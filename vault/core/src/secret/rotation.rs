@@ -75,6 +75,8 @@ pub struct Rotation {
     pub author: Option<SubjectName>,
     /// Whether the secret was restored or undeleted, and no operator has resumed the schedule.
     pub is_paused: bool,
+    /// The version of the last successful round, or else the one that the schedule began with.
+    pub trusted_version: u32,
     /// The number of rounds that succeeded, and when the last of them did.
     pub rounds: u64,
     pub last_at: Option<Timestamp>,

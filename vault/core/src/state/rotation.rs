@@ -214,6 +214,7 @@ impl Rotation {
 
     fn complete(&mut self, version: u32, now: Timestamp) -> String {
         self.end_round(now);
+        self.trusted_version = version;
         (self.rounds, self.last_at) = (self.rounds.saturating_add(1), Some(now));
         format!("completed: v{version} is current")
     }

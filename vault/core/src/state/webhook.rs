@@ -6,7 +6,7 @@ use super::{Stamp, State};
 use crate::access::{PolicyChange, RequestChange};
 use crate::id::ClusterId;
 use crate::secret::Versioned;
-use crate::secret::rotation::Rotation;
+use crate::secret::rotation::{Rotation, RoundStep};
 use crate::state::command::{Outcome, Refusal};
 use crate::time::Timestamp;
 use crate::webhook::{Message, QueuedEvent, Webhook, WebhookChange};
@@ -65,9 +65,11 @@ impl State {
     /// Queues a message if `next` is the first trouble in a step of the secret's rotation.
     pub(super) fn notify_rotation_failure(&mut self, secret: &Versioned, next: &Rotation) {
         let phase = |one: &Rotation| (one.trouble.is_some(), one.failures > 0, one.step);
-        // A restore pauses every schedule. That is one warning, rather than many failures.
+        // A restore pauses every schedule. That is one warning, rather than many failures. So is
+        // a problem with the job before a round is due, since it may be about to be created.
         if let Some(trouble) = &next.trouble
             && !next.is_paused
+            && (next.step != RoundStep::Idle || trouble.service.is_empty())
             && secret.rotation().map(phase) != Some(phase(next))
         {
             let (name, reason) = (secret.name.as_str(), &trouble.reason);

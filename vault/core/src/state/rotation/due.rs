@@ -60,7 +60,12 @@ impl State {
             RoundStep::Testing { version, .. } if pending != Some(version) => {
                 return Some(DueStep::Abandon);
             }
-            RoundStep::Idle => round.job().map(|_| round.while_idle()),
+            RoundStep::Idle
+                if now >= round.rotation.next_at && round.reason_to_stop().is_none() =>
+            {
+                return Some(DueStep::Begin);
+            }
+            RoundStep::Idle => round.job().map(|job| round.while_idle(job)),
             RoundStep::Waiting => round.job().map(|job| round.while_waiting(job)),
             RoundStep::Testing { version, since_index } => {
                 round.job().map(|job| round.while_testing(job, version, since_index))
@@ -113,8 +118,16 @@ impl<'a> Round<'a> {
         state.value_misfit(secret, schedule, *now)
     }
 
-    fn while_idle(&self) -> Option<DueStep> {
-        if self.now >= self.rotation.next_at { Some(DueStep::Begin) } else { self.report(None) }
+    fn while_idle(&self, job: Option<&Service>) -> Option<DueStep> {
+        let has_failed = |job: &&Service| {
+            self.failed_task(job).is_some_and(|task| task.created_at >= self.rotation.step_at)
+                && JobProgress::of(self.state, job).completed < job.spec.replicas
+        };
+        self.report(job.filter(has_failed).map(|job| {
+let name = &job.spec.name;
+let reason = format!("the last run of job {name} failed, so the server may not accept the current value. See 'coffer service logs {name}', fix the cause, and start a round");
+Failure { service: name.to_string(), reason }
+}))
     }
 
     fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
@@ -126,9 +139,16 @@ impl<'a> Round<'a> {
         if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(hangs)) {
             return Some(DueStep::StopJob(job.id));
         }
-        let obstacle =
-            self.state.dependent_on_older(self.secret).or_else(|| self.earlier_run(job?));
-        self.unless(obstacle, DueStep::Create)
+        let holder = self.state.dependent_on_older(self.secret);
+        let Some(job) = job.filter(|_| holder.is_none()) else {
+            return self.unless(holder, DueStep::Create);
+        };
+        let create = || self.unless(self.earlier_run(job), DueStep::Create);
+        // A value that was written by hand may be wrong. Keep the way back until the job accepts it.
+        if self.secret.current() > self.rotation.trusted_version && self.secret.versions.len() > 1 {
+            return self.after_job(job, self.secret.meta.version_index, create);
+        }
+        create()
     }
 
     /// Finds a task of the job that may still be running. It knows nothing of the next version, and
@@ -166,15 +186,24 @@ impl<'a> Round<'a> {
     fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
         let roll_out =
             || self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version));
-        let Some(job) = job else { return roll_out() };
-        // Every task of a later run had the pending version, whoever started that run.
+        job.map_or_else(roll_out, |job| self.after_job(job, since, roll_out))
+    }
+
+    /// Continues with `next` once a run of the job that began after log index `since` has succeeded.
+    /// It does not matter who started that run.
+    fn after_job(
+        &self,
+        job: &Service,
+        since: u64,
+        next: impl FnOnce() -> Option<DueStep>,
+    ) -> Option<DueStep> {
         let is_new = job.spec_index > since;
         let progress = JobProgress::of(self.state, job);
         let failure = self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
         if is_new && progress.completed >= job.spec.replicas {
             // If an operator repaired the job, there is no reason to wait for the next attempt.
             let is_repaired = failure.is_some_and(|one| one.service == job.spec.name.as_str());
-            if is_repaired { Some(DueStep::Report(None)) } else { roll_out() }
+            if is_repaired { Some(DueStep::Report(None)) } else { next() }
         } else if is_new && failure.is_none() {
             self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
         } else {
@@ -186,10 +215,7 @@ impl<'a> Round<'a> {
     /// quote the output of a health check.
     fn job_failure(&self, job: &Service, progress: JobProgress) -> Option<Failure> {
         let (name, timeout_secs) = (&job.spec.name, self.rotation.schedule.timeout_secs);
-        let failed = self.state.tasks.of_service(job.id).find(|task| {
-            task.spec_index == job.spec_index
-                && [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
-        });
+        let failed = self.failed_task(job);
         let reason = if let Some(code) = failed.and_then(|task| task.status.exit_code) {
             format!("job {name} exited with status {code}. See: coffer service logs {name}")
         } else if failed.is_some() || progress.failed > 0 {
@@ -201,6 +227,13 @@ impl<'a> Round<'a> {
             return None;
         };
         Some(Failure { service: name.to_string(), reason })
+    }
+
+    fn failed_task(&self, job: &Service) -> Option<&Arc<Task>> {
+        self.state.tasks.of_service(job.id).find(|task| {
+            task.spec_index == job.spec_index
+                && [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
+        })
     }
 
     fn after_roll_out(&self, version: u32) -> Option<DueStep> {

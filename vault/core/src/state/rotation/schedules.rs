@@ -73,11 +73,17 @@ impl State {
             self.admit_author(author, secret, &schedule).map_err(refuse)?;
         }
         let Some(known) = secret.rotation() else {
+            let mut granted = self.services_granted(secret.id);
+            if schedule.job.is_none() && granted.any(|job| job_misfit(job, secret).is_none()) {
+                let why = "a job is granted its standby version, and without that job the server would never learn a new password. Pass --rotate-job, and --rotate-users if it alternates users";
+                return Err(refuse(why.to_owned()));
+            }
             return Ok(Rotation {
                 next_at: after(stamp.at, schedule.every_secs),
                 schedule,
                 author,
                 is_paused: false,
+                trusted_version: secret.current(),
                 rounds: 0,
                 last_at: None,
                 step: RoundStep::Idle,

@@ -47,6 +47,7 @@ fn every_step_of_a_round_is_restored() {
             schedule: schedule(),
             author: SubjectName::parse("dev").ok(),
             is_paused: true,
+            trusted_version: 2,
             rounds: 4,
             last_at: Some(at),
             next_at: at.plus(1),

@@ -40,7 +40,7 @@ fn write(number: u32) -> Action {
 /// Returns a cluster in which `dev` has scheduled `shop-db`, and the first round is due.
 fn due(schedule: Schedule) -> World {
     let mut world = shop();
-    world.root([create(job())]);
+    world.root(schedule.job.is_some().then(|| create(job())));
     world.by("dev", ask(RotationChange::Set(schedule))).unwrap();
     assert_eq!(world.take_steps(), [""; 0]);
     world.now = world.later(DAY);
@@ -142,7 +142,7 @@ fn earlier_run_delays_a_round_and_proves_nothing() {
 fn version_from_an_outdated_view_is_ignored() {
     let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")]));
     for change in [rollback, create(following("shop-old", "1")), ask(RotationChange::Cancel)] {
-        let mut world = due(daily("shop-job"));
+        let mut world = due(daily(""));
         world.root([write(2), ask(RotationChange::Start)]);
         world.root([change, world.generated()]);
         assert_eq!((world.db().next, world.db().versions.len()), (3, 2));
@@ -300,4 +300,32 @@ fn repaired_job_gets_its_full_time() {
     world.now = world.later(DAY);
     world.root([update(job())]);
     assert_eq!(world.take_steps(), ["is no longer stuck"]);
+}
+
+#[test]
+fn schedule_cannot_forget_its_job() {
+    let mut world = due(daily("shop-job"));
+    world.root([ask(RotationChange::Remove)]);
+    let refusal = world.apply(None, ask(RotationChange::Set(daily("")))).unwrap_err();
+    assert!(refusal.to_string().contains("Pass --rotate-job"));
+}
+
+#[test]
+fn wrong_manual_value_can_still_be_rolled_back() {
+    let mut world = due(daily("shop-job"));
+    world.root([write(2)]);
+    assert_eq!(world.take_steps(), ["started", "runs job shop-job"]);
+    assert_eq!(world.clone().run_job(0)[0], "created v3 and destroyed v1");
+    assert!(world.run_job(1).concat().starts_with("failed"));
+    world.root([Action::Secret(SecretAction::Rollback(Class::Secret, vec![world.db().id]))]);
+    world.now = world.later(1);
+    assert_eq!(world.take_steps()[0], "created v3 and destroyed v2");
+}
+
+#[test]
+fn failed_run_outside_a_round_is_reported() {
+    let mut world = shop();
+    world.root([ask(RotationChange::Set(daily("shop-job"))), create(job())]);
+    assert!(world.run_job(1).concat().starts_with("stuck: the last run of job shop-job failed"));
+    assert_eq!(world.run_job(0), ["is no longer stuck"]);
 }
