@@ -97,6 +97,12 @@ fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
         .map(|grant| grant.object)
 }
 
+/// Returns whether any service would take part in a canary of this object.
+pub(crate) fn can_be_tried(state: &State, object: ObjectId) -> bool {
+    let services = state.readers_of(object).filter(|service| !service.spec.is_job());
+    services.flat_map(|service| followed(&service.spec.task)).any(|id| id == object)
+}
+
 /// Returns the services that take part in each object's canary. Each service comes with the indexes
 /// of its specs that receive live updates of the object. This makes one pass over the services,
 /// regardless of the number of canaries.

@@ -12,6 +12,7 @@ use super::{Stamp, State};
 use crate::access::{Kind, RefusalKind, Rights, Verb};
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
+use crate::secret::rollout::can_be_tried;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
 use crate::secret::{Class, Versioned};
 use crate::service::task::TaskState;
@@ -166,7 +167,9 @@ impl State {
         version: u32,
     ) -> Result<String, Refusal> {
         self.refuse_deleted(before, version, stamp.at)?;
-        let (mut secret, tasks) = (before.clone(), rotation.schedule.canary);
+        let (mut secret, wanted) = (before.clone(), rotation.schedule.canary);
+        // A canary that no task takes part in must not be reported as passed.
+        let tasks = if can_be_tried(self, before.id) { wanted } else { 0 };
         if tasks == 0 {
             self.make_current(&mut secret, version);
         } else {
@@ -175,7 +178,8 @@ impl State {
         self.protect_grants(Class::Secret, before, &secret)?;
         self.put(stamp, Class::Secret, vec![secret]);
         if tasks == 0 {
-            return Ok(rotation.complete(version, stamp.at));
+            let note = if wanted == 0 { "" } else { "; no service could take part in a canary" };
+            return Ok(rotation.complete(version, stamp.at) + note);
         }
         self.canary_authors.extend(rotation.author.clone().map(|author| (before.id, author)));
         rotation.enter(RoundStep::Canary { version }, stamp.at);

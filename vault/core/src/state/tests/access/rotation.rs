@@ -329,3 +329,11 @@ fn failed_run_outside_a_round_is_reported() {
     assert!(world.run_job(1).concat().starts_with("stuck: the last run of job shop-job failed"));
     assert_eq!(world.run_job(0), ["is no longer stuck"]);
 }
+
+#[test]
+fn canary_without_services_is_skipped() {
+    let mut world = due(Schedule { canary: 1, ..daily("") });
+    world.root([Action::Service(ServiceAction::Remove(id_of("shop-web").into()))]);
+    assert!(world.take_steps()[2].ends_with("no service could take part in a canary"));
+    assert_eq!(world.state.canary_outcome(world.db().id), None);
+}
