@@ -100,3 +100,22 @@ async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn silent_address_does_not_block_the_next() {
+        // Linux drops connection requests while a listener's queue is full.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (full, open) =
+            (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let addrs = [&full, &open].map(|listener| listener.local_addr().unwrap());
+        let _queued = TcpStream::connect(addrs[0]).await.unwrap();
+        timeout(Duration::from_secs(30), dial(&addrs)).await.unwrap().unwrap();
+    }
+}
