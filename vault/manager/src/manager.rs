@@ -162,7 +162,7 @@ pub enum CallError {
     #[error(transparent)]
     NoRoom(#[from] CapacityError),
     #[error(
-        "the disk is nearly full: {free} bytes are free and {reserve} are reserved. Reads still work, and writes will resume once space is freed"
+        "the disk is nearly full: {free} bytes are free and {reserve} are reserved. Tasks keep their secrets. Writes and audited reads will resume once space is freed"
     )]
     DiskFull { free: u64, reserve: u64 },
     #[error(transparent)]
