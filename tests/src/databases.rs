@@ -132,9 +132,14 @@ pub(crate) fn launcher(kind: &str) -> Option<String> {
 
 /// Fetches a database's packages. Two of the images are shared with the certificate tests.
 fn image(kind: &str) -> Option<PathBuf> {
-    match kind {
+    let root = match kind {
         "postgres" => debian_image("postgresql", &["postgresql", "dash"]),
         "mariadb" => debian_image(kind, &["mariadb-server-core", "mariadb-client-core"]),
         _ => debian_image("tls-servers", &["nginx", "haproxy", "redis-server"]),
+    }?;
+    // The guides' hosts see the image read-only, so its mount points must already exist.
+    for name in ["dev", "etc"] {
+        fs::create_dir_all(root.join(name)).unwrap();
     }
+    Some(root)
 }
