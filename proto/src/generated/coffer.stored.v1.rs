@@ -311,6 +311,8 @@ pub struct SecretRotation {
     pub trouble: ::core::option::Option<CanaryFailure>,
     #[prost(uint32, tag = "16")]
     pub trusted_version: u32,
+    #[prost(uint64, optional, tag = "17")]
+    pub canceled_run: ::core::option::Option<u64>,
     #[prost(oneof = "secret_rotation::Step", tags = "7, 8, 9, 10, 11")]
     pub step: ::core::option::Option<secret_rotation::Step>,
 }

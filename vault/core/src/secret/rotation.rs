@@ -77,6 +77,9 @@ pub struct Rotation {
     pub is_paused: bool,
     /// The version of the last successful round, or else the one that the schedule began with.
     pub trusted_version: u32,
+    /// The log index of the job's last run that was canceled. The scheduler may create that
+    /// run's task only after the cancellation.
+    pub canceled_run: Option<u64>,
     /// The number of rounds that succeeded, and when the last of them did.
     pub rounds: u64,
     pub last_at: Option<Timestamp>,

@@ -105,7 +105,7 @@ impl State {
             }
             DueStep::StopJob(job) => {
                 self.stop_job(stamp, job);
-                format!("stops an earlier run of job {}, which timed out", self.holder_name(job))
+                format!("stops an earlier run of job {}", self.holder_name(job))
             }
             DueStep::Fail(failure) => self.fail(stamp, rotation, failure),
             DueStep::RollOut(version) => self.roll_out(stamp, &secret, rotation, version)?,

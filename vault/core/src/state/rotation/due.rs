@@ -24,7 +24,7 @@ pub enum DueStep {
     /// Add a pending version, which the leader must generate.
     Create,
     RunJob(ServiceId),
-    /// Stop an earlier run of the job that has exceeded its time limit.
+    /// Stop an earlier run of the job that was canceled or has exceeded its time limit.
     StopJob(ServiceId),
     /// Record that the job failed, and schedule another run.
     Fail(Failure),
@@ -124,19 +124,22 @@ impl<'a> Round<'a> {
                 && JobProgress::of(self.state, job).completed < job.spec.replicas
         };
         self.report(job.filter(has_failed).map(|job| {
-let name = &job.spec.name;
-let reason = format!("the last run of job {name} failed, so the server may not accept the current value. See 'coffer service logs {name}', fix the cause, and start a round");
-Failure { service: name.to_string(), reason }
-}))
+            let name = &job.spec.name;
+            let reason = format!(
+                "the last run of job {name} failed, so the server may not accept the current value. See 'coffer service logs {name}', fix the cause, and start a round"
+            );
+            Failure { service: name.to_string(), reason }
+        }))
     }
 
     fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
-        let hangs = |task: &Arc<Task>| {
+        let must_stop = |task: &Arc<Task>| {
             task.desired == TaskState::Running
                 && !task.status.state.has_ended()
-                && self.now >= after(task.created_at, self.rotation.schedule.timeout_secs)
+                && (Some(task.spec_index) == self.rotation.canceled_run
+                    || self.now >= after(task.created_at, self.rotation.schedule.timeout_secs))
         };
-        if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(hangs)) {
+        if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(must_stop)) {
             return Some(DueStep::StopJob(job.id));
         }
         let holder = self.state.dependent_on_older(self.secret);

@@ -34,7 +34,7 @@ impl State {
             ),
             RotationChange::Start => ("requested".to_owned(), Some(started(known?, stamp.at)?)),
             RotationChange::Remove => {
-                self.cancel_round(stamp, &mut secret, &known?)?;
+                self.cancel_round(stamp, &mut secret, &mut known?)?;
                 ("schedule removed".to_owned(), None)
             }
             RotationChange::Cancel => {
@@ -42,7 +42,7 @@ impl State {
                 if rotation.step == RoundStep::Idle {
                     return Err(invalid(format!("secret '{name}' has no rotation in progress")));
                 }
-                self.cancel_round(stamp, &mut secret, &rotation)?;
+                self.cancel_round(stamp, &mut secret, &mut rotation)?;
                 rotation.end_round(stamp.at);
                 ("canceled".to_owned(), Some(rotation))
             }
@@ -84,6 +84,7 @@ impl State {
                 author,
                 is_paused: false,
                 trusted_version: secret.current(),
+                canceled_run: None,
                 rounds: 0,
                 last_at: None,
                 step: RoundStep::Idle,
@@ -127,7 +128,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         secret: &mut Versioned,
-        rotation: &Rotation,
+        rotation: &mut Rotation,
     ) -> Result<(), Refusal> {
         let before = secret.clone();
         match rotation.step {
@@ -143,6 +144,7 @@ impl State {
             && job.spec_index > since_index
             && job_misfit(job, secret).is_none()
         {
+            rotation.canceled_run = Some(job.spec_index);
             self.stop_job(stamp, job.id);
         }
         Ok(())
@@ -272,7 +274,7 @@ pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
     }
     let is_standby = |grant: &Grant| grant.object == secret.id && grant.is_standby();
     (!spec.task.grants.iter().any(is_standby)).then(|| {
-let source = quoted(&secret.name);
+        let source = quoted(&secret.name);
         format!(
             "job {name} would not receive the new value. Run: coffer service update --secret-add source={source}@standby,target=standby {name}"
         )

@@ -48,6 +48,7 @@ fn every_step_of_a_round_is_restored() {
             author: SubjectName::parse("dev").ok(),
             is_paused: true,
             trusted_version: 2,
+            canceled_run: Some(5),
             rounds: 4,
             last_at: Some(at),
             next_at: at.plus(1),

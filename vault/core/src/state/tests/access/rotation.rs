@@ -133,9 +133,19 @@ fn earlier_run_delays_a_round_and_proves_nothing() {
     world.now = world.later(60);
     assert!(world.take_steps()[0].starts_with("stuck: an earlier run of job shop-job"));
     world.now = world.later(540);
-    assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job, which timed out"]);
+    assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job"]);
     world.exit(task, 0);
     assert_eq!(world.take_steps(), ["created v2", "runs job shop-job"]);
+}
+
+#[test]
+fn canceled_run_that_starts_late_delays_nothing() {
+    let mut world = due(daily("shop-job"));
+    world.take_steps();
+    world.root([ask(RotationChange::Cancel)]);
+    world.start_job();
+    world.root([ask(RotationChange::Start)]);
+    assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job"]);
 }
 
 #[test]
