@@ -9,6 +9,7 @@ mod bad_input;
 mod canary;
 mod certs;
 mod cluster;
+mod console;
 mod crash;
 mod damage;
 mod end_to_end;

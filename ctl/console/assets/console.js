@@ -1,0 +1,1 @@
+// Live updates and copying. Links and forms work without this script.

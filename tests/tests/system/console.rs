@@ -1,0 +1,12 @@
+//! The web console.
+
+mod access;
+mod audit;
+mod browser;
+mod certificates;
+mod list;
+mod live;
+mod rollout;
+mod security;
+mod services;
+mod value;
