@@ -46,7 +46,7 @@ pub(crate) enum ValueCommand {
         /// List removed secrets that can still be undeleted
         #[arg(long)]
         deleted: bool,
-        /// Filter by 'id=PREFIX', 'name=PREFIX', 'label=key' or 'label=key=value'
+        /// Filter by 'id=PREFIX', 'name=PREFIX', 'search=WORDS', 'label=key' or 'label=key=value'
         #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_filter)]
         filters: Vec<(String, String)>,
         #[command(flatten)]

@@ -194,12 +194,8 @@ impl Client {
         let pair = |(key, value)| v1::Filter { key, value };
         let filters: Vec<_> = filters.into_iter().map(pair).collect();
         let page = async |after| {
-            let request = v1::ListValuesRequest {
-                limit: 0,
-                after,
-                filters: filters.clone(),
-                plain_only: false,
-            };
+            let request =
+                v1::ListValuesRequest { after, filters: filters.clone(), ..Default::default() };
             let page: v1::ListValuesResponse = self.call(class, "List", request).await?;
             Ok((page.values, page.next))
         };

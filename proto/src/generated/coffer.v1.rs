@@ -3639,6 +3639,9 @@ pub struct Value {
     /// Whether the current version is missing, deleted or destroyed. Set only in a list response.
     #[prost(bool, tag = "210")]
     pub is_unreadable: bool,
+    /// When the current version was created, or 0 if there is none. Set only in a list response.
+    #[prost(int64, tag = "370")]
+    pub current_created_at: i64,
     #[prost(message, optional, tag = "330")]
     pub expiry: ::core::option::Option<Expiry>,
     /// Oldest first. Set only when a single object is requested.
@@ -3760,7 +3763,7 @@ pub struct CreateValuesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Filter {
-    /// One of `id`, `name`, `names` (secrets only) or `label`.
+    /// One of `id`, `name`, `label` or `search`. Secrets also have `names` and `expires`.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -3779,12 +3782,23 @@ pub struct ListValuesRequest {
     /// Leaves out the objects whose names are paths.
     #[prost(bool, tag = "210")]
     pub plain_only: bool,
+    /// Lists one level of this folder, which ends with `/` or is empty for the top level. It cannot be
+    /// combined with filters or `plain_only`.
+    #[prost(string, optional, tag = "370")]
+    pub folder: ::core::option::Option<::prost::alloc::string::String>,
+    /// Leaves out the holders, and the values of configs.
+    #[prost(bool, tag = "371")]
+    pub is_brief: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListValuesResponse {
     /// Plain names come first, ordered without regard to case, and then paths, ordered by bytes.
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<Value>,
+    /// The full paths of the subfolders of `folder`, which count toward the page size. At the top
+    /// level, they come before the plain names.
+    #[prost(string, repeated, tag = "370")]
+    pub folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Empty on the last page.
     #[prost(string, tag = "2")]
     pub next: ::prost::alloc::string::String,

@@ -13,6 +13,7 @@ mod certs;
 mod events;
 mod holders;
 mod kv;
+mod listing;
 mod login;
 pub(crate) mod logs;
 mod mounts;

@@ -180,7 +180,12 @@ impl FakeService {
         let first = rest.next();
         let next = first.filter(|_| rest.next().is_some()).map(|(name, _)| name.clone());
         let values = first.map(|(_, stored)| stored.wire(class, false)).into_iter().collect();
-        answer(v1::ListValuesResponse { values, next: next.unwrap_or_default(), index: 11 })
+        answer(v1::ListValuesResponse {
+            values,
+            folders: Vec::new(),
+            next: next.unwrap_or_default(),
+            index: 11,
+        })
     }
 
     fn inspect_secret(

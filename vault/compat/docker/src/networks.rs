@@ -123,10 +123,10 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
     let mut after = Some(String::new());
     while let Some(from) = after {
         let request = v1::ListValuesRequest {
-            limit: 0,
             after: from,
             filters: filters.clone(),
             plain_only: true,
+            ..Default::default()
         };
         let page = rpc(calls::configs(&backend.calls).list(request)).await?;
         for v1::Value { id, spec, .. } in page.values {

@@ -54,8 +54,13 @@ async fn page(
     filters: &[v1::Filter],
     after: String,
 ) -> Result<(Vec<u8>, Option<String>), HttpError> {
-    let request =
-        v1::ListValuesRequest { limit: PAGE, after, filters: filters.to_vec(), plain_only: true };
+    let request = v1::ListValuesRequest {
+        limit: PAGE,
+        after,
+        filters: filters.to_vec(),
+        plain_only: true,
+        ..Default::default()
+    };
     let page = ask!(backend, class, list, request)?;
     let next = Some(page.next).filter(|next| !next.is_empty());
     let mut text = Vec::new();

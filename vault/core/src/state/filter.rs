@@ -1,14 +1,19 @@
-//! List filters, using Swarm's keys: `id`, `name`, `names` and `label`. Secrets also have `expires`.
+//! List filters, using Swarm's keys: `id`, `name`, `names` and `label`. Coffer adds `search` and,
+//! for secrets, `expires`.
 
 use std::collections::BTreeMap;
 
 use crate::id::ObjectId;
 use crate::labels::Labels;
 use crate::limits::FILTERS_MAX;
-use crate::name::Folded;
+use crate::name::{Folded, PATH_BYTES_MAX};
 use crate::secret::expiry::ExpiryFilter;
 use crate::secret::{Class, Versioned};
 use crate::time::Timestamp;
+
+/// Limits on a search, which reads every name and label once for each word.
+const SEARCH_WORDS_MAX: usize = 8;
+const SEARCH_BYTES_MAX: usize = PATH_BYTES_MAX;
 
 /// An error from parsing list filters. The message for an unknown filter matches Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,10 +26,12 @@ pub enum FilterError {
         "invalid 'expires' filter: expected soon, past, any, never, a duration such as 30d, or a date such as 2030-01-31"
     )]
     Expires,
+    #[error("a search can have at most {SEARCH_WORDS_MAX} words and {SEARCH_BYTES_MAX} bytes")]
+    Search,
 }
 
 /// A set of list filters. An object must match at least one of the ID and name filters, if there
-/// are any, and all of the label filters.
+/// are any, and all of the label and search filters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters {
     id_prefixes: Vec<String>,
@@ -32,6 +39,8 @@ pub struct Filters {
     names: Vec<Folded>,
     labels: Vec<(String, Option<String>)>,
     expires: Vec<ExpiryFilter>,
+    /// Lowercase words, each of which must occur in the name or in a label's `key=value`.
+    words: Vec<String>,
 }
 
 impl Filters {
@@ -56,6 +65,7 @@ impl Filters {
                 ("expires", Class::Secret) => {
                     filters.expires.push(ExpiryFilter::parse(value).ok_or(FilterError::Expires)?);
                 }
+                ("search", _) => filters.add_search(value)?,
                 ("label", _) => filters.labels.push(match value.split_once('=') {
                     Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
                     None => (value.to_owned(), None),
@@ -64,6 +74,14 @@ impl Filters {
             }
         }
         Ok(filters)
+    }
+
+    fn add_search(&mut self, text: &str) -> Result<(), FilterError> {
+        if text.len() > SEARCH_BYTES_MAX {
+            return Err(FilterError::Search);
+        }
+        self.words.extend(text.split_whitespace().map(|word| lowercase(word.to_owned())));
+        if self.words.len() > SEARCH_WORDS_MAX { Err(FilterError::Search) } else { Ok(()) }
     }
 
     /// Returns sorted, disjoint prefixes that together cover every name that can match. Only a
@@ -81,7 +99,7 @@ impl Filters {
         self.expires.is_empty() || self.expires.iter().any(|one| one.admits(secret.deadline(), now))
     }
 
-    /// Returns whether an object matches the ID, name and label filters.
+    /// Returns whether an object matches the ID, name, label and search filters.
     pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
         let anything =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();
@@ -94,8 +112,28 @@ impl Filters {
             (found, None) => found.is_some(),
             (None, Some(_)) => false,
         };
-        (anything || by_id || by_prefix() || by_name()) && self.labels.iter().all(has)
+        (anything || by_id || by_prefix() || by_name())
+            && self.labels.iter().all(has)
+            && self.finds(name, labels)
     }
+
+    fn finds(&self, name: &Folded, labels: &Labels) -> bool {
+        if self.words.is_empty() {
+            return true;
+        }
+        let mut text = String::with_capacity(256);
+        text.push_str(name.as_str());
+        for (key, value) in labels.as_map() {
+            text.extend([" ", key.as_str(), "=", value.as_str()]);
+        }
+        let text = lowercase(text);
+        self.words.iter().all(|word| text.contains(word.as_str()))
+    }
+}
+
+fn lowercase(mut text: String) -> String {
+    text.make_ascii_lowercase();
+    if text.is_ascii() { text } else { text.chars().flat_map(char::to_lowercase).collect() }
 }
 
 /// Key-value filters that are applied to a list just before it is displayed. As in Docker, an item
@@ -177,6 +215,11 @@ mod tests {
             (&[("label", "nobody")], false),
             (&[("label", "env"), ("label", "x")], false),
             (&[("name", "db"), ("label", "env=dev")], false),
+            (&[("search", "")], true),
+            (&[("search", "PASS v=Pro")], true),
+            (&[("search", "pass dev")], false),
+            (&[("search", "passwordenv")], false),
+            (&[("search", "pass"), ("name", "x")], false),
         ] {
             assert_eq!(admits(pairs), expected, "{pairs:?}");
         }
@@ -189,6 +232,15 @@ mod tests {
         assert_eq!(refused.to_string(), "invalid filter 'bogus'");
         let names = Filters::parse(Class::Config, [("names", "x")].into_iter());
         assert_eq!(names, Err(FilterError::Unknown("names".into())));
+    }
+
+    #[test]
+    fn search_size_is_limited() {
+        let of = |text: String| Filters::parse(Class::Config, [("search", &*text)].into_iter());
+        for (part, limit) in [("a ", SEARCH_WORDS_MAX), ("a", SEARCH_BYTES_MAX)] {
+            of(part.repeat(limit)).unwrap();
+            assert_eq!(of(part.repeat(limit + 1)), Err(FilterError::Search));
+        }
     }
 
     #[test]

@@ -5,12 +5,11 @@ use coffer_core::access::{RequiredRight, Rights, Verb};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
-use coffer_core::name::{Named, SecretName};
+use coffer_core::name::SecretName;
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::rotation::RotationChange;
 use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
-use coffer_core::state::filter::Filters;
 use coffer_core::state::{State, Transfer};
 use coffer_core::template;
 use coffer_manager::controllers::secret_drivers;
@@ -18,7 +17,6 @@ use coffer_manager::{
     Changed, GuessCharge, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
 };
 use coffer_proto::v1;
-use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
@@ -205,40 +203,6 @@ async fn read_secrets(
         values: read.into_iter().map(message).collect(),
         index,
     }))
-}
-
-pub(in crate::api) async fn list_secrets(
-    daemon: &Daemon,
-    class: Class,
-    request: Request<v1::ListValuesRequest>,
-) -> Result<Response<v1::ListValuesResponse>, Status> {
-    let viewing = daemon.view_for(&request);
-    let request = request.into_inner();
-    let (after, limit) = convert::page(request.limit, &request.after);
-    let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
-    let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
-    let (manager, view, rights) = viewing.await?;
-    let (table, mut ranges) = (view.state.of_class(class), filters.ranges());
-    ranges.retain(|prefix| !(request.plain_only && prefix.is_path()));
-    let objects =
-        ranges.iter().flat_map(|prefix| rights.list_under(class, table, prefix, after.as_ref()));
-    let wanted = objects.filter(|one| filters.admit(one.id, &one.folded(), &one.labels));
-    let (mut page, now) = (convert::Page::of(limit), manager.now());
-    for object in wanted.filter(|one| filters.admit_expiry(one, now)) {
-        let mut value = convert::value(&view.state, &rights, class, object);
-        value.is_unreadable =
-            object.current_version().is_none_or(|one| !view.state.is_readable(object, one, now));
-        if class == Class::Config {
-            value.data = convert::data(&manager, &rights, object)?;
-            // Let other tasks run between values.
-            yield_now().await;
-        }
-        if !page.push_taking(object.name.as_str(), value, object.labels.memory_bytes()) {
-            break;
-        }
-    }
-    let (values, next) = page.finish();
-    Ok(Response::new(v1::ListValuesResponse { values, next, index: view.state.index() }))
 }
 
 pub(in crate::api) async fn inspect_secret(
@@ -484,7 +448,7 @@ macro_rules! serve {
                 &self,
                 request: Request<v1::ListValuesRequest>,
             ) -> Result<Response<v1::ListValuesResponse>, Status> {
-                list_secrets(self, $class, request).await
+                super::listing::list(self, $class, request).await
             }
 
             async fn inspect(

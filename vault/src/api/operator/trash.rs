@@ -8,6 +8,7 @@ use coffer_core::state::filter::Filters;
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
+use super::listing::Scan;
 use crate::api::convert::{self, request_context};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -22,9 +23,11 @@ pub(super) async fn list(
     let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
     let after = parse_cursor(&request.after);
     let mut page = convert::Page::of(convert::page(request.limit, "").1);
+    let mut scan = Scan::default();
     let visible = rights.visible(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
         let Versioned { id, name, labels, .. } = &deleted.secret;
+        scan.visit(&deleted.secret).await;
         if !filters.admit(*id, &name.folded(), labels)
             || !filters.admit_expiry(&deleted.secret, now)
         {

@@ -7,6 +7,7 @@ use std::iter;
 use crate::access::{AccessRefusal, Kind, Names, RefusalKind, Rights, Verb};
 use crate::kv::{Folder, KEYS_MAX, MountName};
 use crate::name::Folded;
+use crate::secret::Class;
 use crate::state::State;
 
 impl Folder {
@@ -32,24 +33,55 @@ impl State {
     /// Returns up to `limit` of a folder's visible keys that sort after `after`. Subfolders end
     /// with `/`.
     pub fn keys(&self, rights: &Rights, folder: &Folder, after: &str, limit: usize) -> Vec<String> {
-        let Folder::Paths(prefix) = folder else {
-            let after = Folded::of(after);
-            let names =
-                rights.list(Kind::Secret, self.secrets(), Some(&after)).map(|one| &one.name);
-            let plain = names.take_while(|name| !name.is_path());
-            return plain.take(limit).map(ToString::to_string).collect();
-        };
-        self.path_keys(rights, prefix, after, limit)
+        match folder {
+            Folder::Plain => self.plain_keys(rights, Class::Secret, after, limit),
+            Folder::Paths(prefix) => self.path_keys(rights, Class::Secret, prefix, after, limit),
+        }
     }
 
-    fn path_keys(&self, rights: &Rights, prefix: &str, after: &str, limit: usize) -> Vec<String> {
+    /// Like `keys`, for a prefix that ends with `/`. The empty prefix is the top level, which lists
+    /// its folders first and then the plain names.
+    pub fn entries(
+        &self,
+        rights: &Rights,
+        class: Class,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Vec<String> {
+        if prefix.is_empty() && !after.is_empty() && !after.ends_with('/') {
+            return self.plain_keys(rights, class, after, limit);
+        }
+        let mut keys = self.path_keys(rights, class, prefix, after, limit);
+        if prefix.is_empty() {
+            keys.extend(self.plain_keys(rights, class, "", limit.saturating_sub(keys.len())));
+        }
+        keys
+    }
+
+    fn plain_keys(&self, rights: &Rights, class: Class, after: &str, limit: usize) -> Vec<String> {
+        let after = Folded::of(after);
+        let names = rights.list(class, self.of_class(class), Some(&after)).map(|one| &one.name);
+        names.take_while(|name| !name.is_path()).take(limit).map(ToString::to_string).collect()
+    }
+
+    fn path_keys(
+        &self,
+        rights: &Rights,
+        class: Class,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Vec<String> {
         let mut keys: Vec<String> = Vec::new();
         // The patterns are sorted and disjoint, so each continues where the last one stopped.
-        for names in rights.visible(Kind::Secret) {
+        for names in rights.visible(class.into()) {
             if names.is_all() || names.is_path() {
                 let after = keys.last().map_or(after, String::as_str).to_owned();
                 let room = limit.saturating_sub(keys.len());
-                keys.extend(self.keys_of(&names, prefix, &after).take(room).map(str::to_owned));
+                keys.extend(
+                    self.keys_of(class, &names, prefix, &after).take(room).map(str::to_owned),
+                );
             }
         }
         keys
@@ -57,6 +89,7 @@ impl State {
 
     fn keys_of<'a>(
         &'a self,
+        class: Class,
         names: &'a Names,
         prefix: &'a str,
         after: &str,
@@ -65,7 +98,7 @@ impl State {
         let seek = move |key: &str| {
             let past_contents = key.ends_with('/').then_some(char::MAX);
             let position = format!("{prefix}{key}{}", String::from_iter(past_contents));
-            self.secrets().named_from(&first, Some(&Folded::of(&position)))
+            self.of_class(class).named_from(&first, Some(&Folded::of(&position)))
         };
         let mut rest = seek(after);
         iter::from_fn(move || {
@@ -81,7 +114,7 @@ impl State {
 
     /// Returns the existing mounts under which the caller may see secrets.
     pub fn visible_mounts(&self, rights: &Rights) -> Result<BTreeSet<MountName>, AccessRefusal> {
-        let used = self.path_keys(rights, "", "", KEYS_MAX.saturating_add(1));
+        let used = self.path_keys(rights, Class::Secret, "", "", KEYS_MAX.saturating_add(1));
         if used.len() > KEYS_MAX {
             let text =
                 format!("more than {KEYS_MAX} mounts cannot be listed: use 'coffer secret ls'");

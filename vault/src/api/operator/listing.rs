@@ -1,0 +1,146 @@
+//! Lists secrets and configs, either by filters or one folder at a time.
+
+use coffer_core::access::Rights;
+use coffer_core::name::{Folded, PATH_BYTES_MAX};
+use coffer_core::secret::{Class, Versioned};
+use coffer_core::state::State;
+use coffer_core::state::filter::Filters;
+use coffer_manager::Manager;
+use coffer_proto::v1;
+use tokio::task::yield_now;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert::{self, Page};
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+/// A scan yields after visiting this much memory, which takes about a millisecond.
+const STEP_BYTES: u64 = 1 << 20;
+/// The amount that an object counts for, in addition to its labels.
+const OBJECT_BYTES: u64 = 1 << 10;
+
+/// The progress of a scan, which must not hold up other calls even if nothing matches.
+#[derive(Default)]
+pub(super) struct Scan {
+    bytes: u64,
+}
+
+impl Scan {
+    pub(super) async fn visit(&mut self, object: &Versioned) {
+        self.bytes += OBJECT_BYTES + object.labels.memory_bytes();
+        if self.bytes >= STEP_BYTES {
+            self.bytes = 0;
+            yield_now().await;
+        }
+    }
+}
+
+pub(super) async fn list(
+    daemon: &Daemon,
+    class: Class,
+    request: Request<v1::ListValuesRequest>,
+) -> Result<Response<v1::ListValuesResponse>, Status> {
+    let viewing = daemon.view_for(&request);
+    let request = request.into_inner();
+    let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
+    let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
+    let folder = parse_folder(&request)?;
+    let (manager, view, rights) = viewing.await?;
+    let listing = Listing {
+        manager: &manager,
+        state: &view.state,
+        rights: &rights,
+        class,
+        request: &request,
+    };
+    let (page, folders) = match folder {
+        Some(folder) => listing.in_folder(folder).await?,
+        None => (listing.matching(&filters).await?, Vec::new()),
+    };
+    let (mut values, next) = page.finish();
+    values.retain(|value| value.spec.is_some());
+    Ok(Response::new(v1::ListValuesResponse { values, folders, next, index: view.state.index() }))
+}
+
+fn parse_folder(request: &v1::ListValuesRequest) -> Result<Option<&str>, Status> {
+    let Some(folder) = request.folder.as_deref() else { return Ok(None) };
+    if request.plain_only || !request.filters.is_empty() {
+        return Err(Status::invalid_argument(
+            "a folder cannot be filtered: use 'name=PREFIX' instead",
+        ));
+    }
+    let is_folder = folder.is_empty() || folder.ends_with('/');
+    if !is_folder || folder.len() + request.after.len() > PATH_BYTES_MAX {
+        let text = format!("a folder must end with '/' and have at most {PATH_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(text));
+    }
+    Ok(Some(folder))
+}
+
+struct Listing<'a> {
+    manager: &'a Manager,
+    state: &'a State,
+    rights: &'a Rights,
+    class: Class,
+    request: &'a v1::ListValuesRequest,
+}
+
+impl Listing<'_> {
+    async fn matching(&self, filters: &Filters) -> Result<Page<v1::Value>, Status> {
+        let (after, limit) = convert::page(self.request.limit, &self.request.after);
+        let (table, mut ranges) = (self.state.of_class(self.class), filters.ranges());
+        ranges.retain(|prefix| !(self.request.plain_only && prefix.is_path()));
+        let (mut page, mut scan, now) = (Page::of(limit), Scan::default(), self.manager.now());
+        for prefix in &ranges {
+            for object in self.rights.list_under(self.class, table, prefix, after.as_ref()) {
+                scan.visit(object).await;
+                let is_wanted = filters.admit_expiry(object, now)
+                    && filters.admit(object.id, &object.name.folded(), &object.labels);
+                if is_wanted && !self.push(&mut page, object.name.as_str(), object).await? {
+                    return Ok(page);
+                }
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns a page, in which an empty value holds the slot of each subfolder, and the subfolders.
+    async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Value>, Vec<String>), Status> {
+        let (after, (_, limit)) = (&self.request.after, convert::page(self.request.limit, ""));
+        let (mut page, mut folders) = (Page::of(limit), Vec::new());
+        for key in self.state.entries(self.rights, self.class, folder, after, limit + 1) {
+            let name = format!("{folder}{key}");
+            let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
+            let fits = match object {
+                Some(object) => self.push(&mut page, &key, object).await?,
+                None => page.push_taking(&key, v1::Value::default(), OBJECT_BYTES),
+            };
+            if !fits {
+                break;
+            }
+            folders.extend(object.is_none().then_some(name));
+        }
+        Ok((page, folders))
+    }
+
+    /// Adds an object to a page. Returns `false` if the page is full.
+    async fn push(
+        &self,
+        page: &mut Page<v1::Value>,
+        cursor: &str,
+        object: &Versioned,
+    ) -> Result<bool, Status> {
+        let mut value = convert::value(self.state, self.rights, self.class, object);
+        let (current, now) = (object.current_version(), self.manager.now());
+        value.is_unreadable = current.is_none_or(|one| !self.state.is_readable(object, one, now));
+        value.current_created_at = current.map_or(0, |one| convert::nanos(one.created_at));
+        if self.request.is_brief {
+            value.holders = Vec::new();
+        } else if self.class == Class::Config {
+            value.data = convert::data(self.manager, self.rights, object)?;
+            // Let other tasks run between values.
+            yield_now().await;
+        }
+        Ok(page.push_taking(cursor, value, object.labels.memory_bytes()))
+    }
+}
