@@ -176,7 +176,12 @@ impl State {
     ///
     /// A chosen task gets the current version as `standby`, as it will after the activation.
     /// Otherwise it would reject the key that all other tasks still use.
-    fn tried_by(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
+    pub(super) fn tried_by(
+        &self,
+        task: &Task,
+        grant: &Grant,
+        orders: &mut CanaryOrders,
+    ) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let current = VersionRef::Label(VersionLabel::current());
         let is_current = |one: &Grant| one.object == object.id && one.version == current;

@@ -173,7 +173,7 @@ impl State {
         holdings
     }
 
-    fn consumers_holding(
+    pub(super) fn consumers_holding(
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
@@ -189,7 +189,7 @@ impl State {
         held.filter(move |held| held.object == object)
     }
 
-    fn lag(&self, node: NodeId, one: &VolumeUse, consumer: &Consumer) -> Lag {
+    pub(super) fn lag(&self, node: NodeId, one: &VolumeUse, consumer: &Consumer) -> Lag {
         match (consumer.kind, consumer.on_rotation) {
             _ if !self.is_ready(node) => Lag::NodeDown,
             (_, OnRotation::Restart) => {

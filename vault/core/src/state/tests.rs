@@ -33,6 +33,7 @@ mod reseal;
 mod rights;
 mod roots;
 mod services;
+mod spread;
 mod standby;
 mod tokens;
 mod volumes;

@@ -129,7 +129,7 @@ impl State {
         one.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
     }
 
-    pub(super) fn service_named(&self, name: &str) -> Option<&Service> {
+    pub fn service_named(&self, name: &str) -> Option<&Service> {
         self.services.by_name(&Folded::of(name)).map(AsRef::as_ref)
     }
 

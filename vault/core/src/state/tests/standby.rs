@@ -12,7 +12,7 @@ use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeReport, Vol
 use crate::state::command::{NewTask, NodeAction, UpdateService};
 
 #[track_caller]
-fn run(state: &mut State, action: Action) {
+pub(super) fn run(state: &mut State, action: Action) {
     let index = state.index() + 1;
     let outcome = state.run(index, at(index * 1_000_000_000, action));
     assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
@@ -35,14 +35,14 @@ fn pending(number: u32) -> Action {
     rotate(vec![NewVersion { activate: false, ..new_version(5, number) }])
 }
 
-fn activate(number: u32, canary: u8) -> Action {
+pub(super) fn activate(number: u32, canary: u8) -> Action {
     let targets = vec![(id(5), VersionRef::Number(number))];
     Action::Secret(SecretAction::Activate(Class::Secret, targets, canary))
 }
 
 /// Returns a state in which a task of "web" has version 1 as `current` and the pending version 2 as
 /// `standby`.
-fn verifying() -> State {
+pub(super) fn verifying() -> State {
     let mut state = with_secret();
     run(&mut state, pending(2));
     run(&mut state, create(20, "web", &["current", "standby"]));
@@ -56,7 +56,7 @@ fn pair([current, standby]: [u32; 2]) -> Vec<HeldVersion> {
     vec![held(5, current), HeldVersion { is_standby: true, ..held(5, standby) }]
 }
 
-fn report(state: &mut State, reached: TaskState, versions: [u32; 2]) {
+pub(super) fn report(state: &mut State, reached: TaskState, versions: [u32; 2]) {
     let status = TaskStatus { state: reached, ..state.tasks.get(task(30)).unwrap().status.clone() };
     let one =
         TaskReport { task: task(30), status, held: Some(pair(versions)), seen: state.index() };

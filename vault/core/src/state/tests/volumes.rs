@@ -17,7 +17,7 @@ fn run(state: &mut State, action: Action) -> Outcome {
 
 /// Returns a state in which the volume "shop" provides secret 5 on nodes 2 and 3, but not on node
 /// 4. Version 2 is current.
-fn rotated() -> State {
+pub(super) fn rotated() -> State {
     let mut state = managers(3);
     run(&mut state, create_secret(5, "a"));
     let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
@@ -35,7 +35,7 @@ fn rotated() -> State {
 }
 
 /// Reports a unit that holds version 1, and returns whether the node may restart it.
-fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
+pub(super) fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
     let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Restart);
     let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
     let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);

@@ -1,0 +1,88 @@
+//! Tests for the comparison of held and wanted versions.
+
+use super::held::{node, service, task, with_tasks};
+use super::nodes::node_id;
+use super::standby::run;
+use super::*;
+use crate::node::NodeStatus;
+use crate::service::Follow;
+use crate::service::volume::Restart;
+use crate::state::RecipientStatus::{self, Exempt, Lagging, LoadFailed, Settled, Starting};
+use crate::state::command::{NewTask, NodeAction};
+use crate::state::{Lag, Recipient, RecipientGroup};
+
+fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
+    state.recipients(state.any_value(id(5)).unwrap()).into_values()
+}
+
+fn find(state: &State, name: &str) -> Recipient {
+    groups(state).flat_map(|group| group.recipients).find(|one| one.name == name).unwrap()
+}
+
+fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
+    let Recipient { held, wanted, status, .. } = find(state, name);
+    (held, wanted, status)
+}
+
+#[test]
+fn only_canaries_should_have_the_pending_version() {
+    let state = &mut canary::trying();
+    assert_eq!(facts(state, "web.1"), (vec![], Some(2), Starting));
+    for n in [30, 31] {
+        canary::report(state, n, TaskState::Running, 1);
+    }
+    assert_eq!(facts(state, "web.1"), (vec![1], Some(2), LoadFailed));
+    assert_eq!(facts(state, "web.2"), (vec![1], Some(1), Settled));
+    assert_eq!(["web.1", "web.2"].map(|name| find(state, name).is_canary), [true, false]);
+}
+
+#[test]
+fn exited_and_unplaced_tasks_count_as_missing() {
+    let state = &mut with_tasks();
+    canary::report(state, 32, TaskState::Failed, 1);
+    let counts: Vec<_> = groups(state).map(|one| (one.recipients.len(), one.missing)).collect();
+    assert_eq!(counts, [(0, 2), (2, 0)]);
+}
+
+#[test]
+fn the_reason_depends_on_how_a_service_follows() {
+    for (follow, version, wanted, status) in [
+        (Follow::default(), "current", 2, Lagging(Lag::Delivering)),
+        (Follow::Restart, "current", 2, Lagging(Lag::AwaitsRestart)),
+        (Follow::Pinned, "1", 1, Exempt(VersionRef::Number(1))),
+        (Follow::default(), "1", 1, Exempt(VersionRef::Number(1))),
+    ] {
+        let (state, version) = (&mut with_secret(), VersionRef::parse(version).unwrap());
+        let mut spec = granting("web", vec![Grant { version, ..grant(id(5), "a", "x") }]);
+        Arc::make_mut(&mut spec.task).follow = follow;
+        let (id, service, node) = (task(30), service(20), node());
+        run(state, Action::Service(ServiceAction::Create(service, Box::new(spec))));
+        let new = NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] };
+        run(state, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));
+        canary::report(state, 30, TaskState::Running, 1);
+        run(state, rotate(vec![new_version(5, 2)]));
+        assert_eq!(facts(state, "web.1"), (vec![1], Some(wanted), status), "{follow:?}");
+    }
+}
+
+#[test]
+fn holding_the_new_version_as_standby_still_lags() {
+    let state = &mut standby::verifying();
+    standby::report(state, TaskState::Running, [1, 2]);
+    assert_eq!(facts(state, "web.1"), (vec![1, 2], Some(1), Settled));
+    run(state, standby::activate(2, 0));
+    assert_eq!(facts(state, "web.1"), (vec![1, 2], Some(2), Lagging(Lag::Delivering)));
+    standby::report(state, TaskState::Running, [2, 1]);
+    assert_eq!(facts(state, "web.1"), (vec![2, 1], Some(2), Settled));
+}
+
+#[test]
+fn units_wait_for_restarts_and_down_nodes() {
+    let state = &mut volumes::rotated();
+    volumes::report(state, 3, 2, Restart::Wanted);
+    assert_eq!(facts(state, "shop.service"), (vec![1], Some(2), Lagging(Lag::AwaitsRestart)));
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
+    for name in ["shop.service", "shop.2"] {
+        assert_eq!(find(state, name).status, Lagging(Lag::NodeDown), "{name}");
+    }
+}
