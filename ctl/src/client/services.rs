@@ -75,7 +75,12 @@ impl Client {
     /// Lists all services, including volumes.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let page = async |after| {
-            let request = v1::ListServicesRequest { limit: 0, after, with_volumes: true };
+            let request = v1::ListServicesRequest {
+                limit: 0,
+                after,
+                with_volumes: true,
+                only_volumes: false,
+            };
             let page = self.request(self.services().list_services(request)).await?;
             Ok((page.services, page.next))
         };

@@ -10,8 +10,8 @@ use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
     events_server, kv_server, mounts_server, nodes_server, policy_server, public_server,
-    requests_server, roots_server, secrets_server, services_server, sessions_server, swarm_server,
-    tokens_server, webhook_server,
+    requests_server, rollouts_server, roots_server, secrets_server, services_server,
+    sessions_server, swarm_server, tokens_server, webhook_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -46,6 +46,7 @@ impl Service<Request<Body>> for Dispatch {
             secrets_server::SERVICE_NAME => answer!(secrets_server::SecretsServer),
             kv_server::SERVICE_NAME => answer!(kv_server::KvServer),
             mounts_server::SERVICE_NAME => answer!(mounts_server::MountsServer),
+            rollouts_server::SERVICE_NAME => answer!(rollouts_server::RolloutsServer),
             configs_server::SERVICE_NAME => answer!(configs_server::ConfigsServer),
             services_server::SERVICE_NAME => answer!(services_server::ServicesServer),
             nodes_server::SERVICE_NAME => answer!(nodes_server::NodesServer),

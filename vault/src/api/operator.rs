@@ -20,6 +20,7 @@ mod mounts;
 mod nodes;
 mod policy;
 mod requests;
+mod rollouts;
 mod roots;
 pub(super) mod schedules;
 mod secrets;

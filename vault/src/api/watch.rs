@@ -27,13 +27,23 @@ impl Reader {
         kind: Kind,
         look: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
     ) -> ResponseStream<T> {
+        self.watch_every(PAUSE_MIN, kind, look)
+    }
+
+    /// Like `watch`, but waits at least `pause` between checks.
+    pub(super) fn watch_every<T: Clone + PartialEq + Send + Sync + 'static>(
+        self,
+        pause: Duration,
+        kind: Kind,
+        look: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
+    ) -> ResponseStream<T> {
         let look = move |manager: &Manager, view: &View, rights: &Rights| {
             rights.require_some(Verb::See, kind).or_status()?;
             look(manager, view, rights)
         };
-        Box::pin(stream::unfold(Some((self, look, None)), async |open| {
+        Box::pin(stream::unfold(Some((self, look, None)), move |open| async move {
             let (reader, look, last) = open?;
-            Some(match reader.next_change(&look, last).await {
+            Some(match reader.next_change(pause, &look, last).await {
                 Ok((next, index)) => (Ok(next.clone()), Some((reader, look, Some((next, index))))),
                 Err(error) => (Err(error), None),
             })
@@ -43,6 +53,7 @@ impl Reader {
     /// Waits for a result that differs from `last`, and returns it with its state's index.
     async fn next_change<T: PartialEq>(
         &self,
+        pause: Duration,
         look: &(impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Sync),
         last: Option<(T, u64)>,
     ) -> Result<(T, u64), Status> {
@@ -50,7 +61,7 @@ impl Reader {
         let mut applied = self.manager.consensus().events().applied();
         loop {
             if let Some(seen) = seen {
-                sleep(PAUSE_MIN).await;
+                sleep(pause).await;
                 timeout(PAUSE_MAX, applied.wait_for(|index| *index > seen)).await.ok();
             }
             let view = self.manager.read().await?;

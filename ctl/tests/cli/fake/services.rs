@@ -83,7 +83,7 @@ impl Services for FakeService {
         let service = Some(self.service(&reference)?);
         let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
         let tasks = self.tasks(request).await?.into_inner().tasks;
-        let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks })]);
+        let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks, volume: None })]);
         answer(Box::pin(first.chain(stream::pending())))
     }
 

@@ -42,7 +42,7 @@ pub(crate) async fn all(
 }
 
 async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, HttpError> {
-    let request = v1::ListServicesRequest { limit: PAGE, after, with_volumes: false };
+    let request = v1::ListServicesRequest { limit: PAGE, after, ..Default::default() };
     rpc(calls::services(&backend.calls).list_services(request)).await
 }
 

@@ -210,6 +210,8 @@ calls! {
     ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", CallRule::Right(Write, Config);
     ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", CallRule::Right(Remove, Config);
     ConfigsUpdate = 48, "/coffer.v1.Configs/Update", CallRule::Right(Write, Config);
+    RolloutsWatchSecret = 670, "/coffer.v1.Rollouts/WatchSecret", CallRule::Right(See, Secret);
+    RolloutsWatchConfig = 671, "/coffer.v1.Rollouts/WatchConfig", CallRule::Right(See, Config);
     ServicesCreate = 60, "/coffer.v1.Services/CreateService", CallRule::Right(Write, Service);
     ServicesList = 61, "/coffer.v1.Services/ListServices", CallRule::Right(See, Service);
     ServicesInspect = 62, "/coffer.v1.Services/InspectService", CallRule::Right(See, Service);

@@ -74,7 +74,8 @@ impl Services for Daemon {
         let (after, limit) = convert::page(request.limit, &request.after);
         let mut page = convert::Page::of(limit);
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
-        for service in services.filter(|one| request.with_volumes || !one.spec.is_volume()) {
+        let is_listed = |is_volume| request.with_volumes || is_volume == request.only_volumes;
+        for service in services.filter(|one| is_listed(one.spec.is_volume())) {
             let message = specs::service(&view.state, &rights, service);
             if !page.push_taking(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
@@ -142,7 +143,12 @@ impl Services for Daemon {
             let state = &view.state;
             let service = rights.find_service(state, &id).or_status()?;
             let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
-            Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
+            let volume = service.spec.is_volume().then(|| holders::volume(state, rights, service));
+            Ok(ServiceAndTasks {
+                service: Some(specs::service(state, rights, service)),
+                tasks,
+                volume,
+            })
         });
         Ok(convert::response_for_named_object(changes, found.id.object(), found.spec.name.as_str()))
     }

@@ -1,0 +1,186 @@
+//! The `Rollouts` service, which streams the progress of a secret's or config's versions.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::secret::{Class, Versioned};
+use coffer_core::state::{Recipient, RecipientGroup, RecipientStatus, State};
+use coffer_proto::v1::rollouts_server::Rollouts;
+use coffer_proto::v1::{self, InspectValueRequest, RecipientState};
+use tonic::{Request, Response, Status};
+
+use super::holders;
+use crate::api::admission::{Reader, ResponseStream};
+use crate::api::convert;
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+const PAUSE: Duration = Duration::from_millis(250);
+/// These keep a message small enough to send and draw after every pause.
+const GROUPS_MAX: usize = 100;
+const RECIPIENTS_MAX: usize = 2_000;
+
+type WatchResult = Result<Response<ResponseStream<v1::Rollout>>, Status>;
+
+impl Rollouts for Daemon {
+    type WatchSecretStream = ResponseStream<v1::Rollout>;
+    type WatchConfigStream = ResponseStream<v1::Rollout>;
+
+    async fn watch_secret(&self, request: Request<InspectValueRequest>) -> WatchResult {
+        watch(self, Class::Secret, request).await
+    }
+
+    async fn watch_config(&self, request: Request<InspectValueRequest>) -> WatchResult {
+        watch(self, Class::Config, request).await
+    }
+}
+
+async fn watch(
+    daemon: &Daemon,
+    class: Class,
+    request: Request<InspectValueRequest>,
+) -> WatchResult {
+    let (_, view, rights) = daemon.view_for(&request).await?;
+    let reader = Reader::of(daemon, &request)?;
+    let reference = request.into_inner().reference;
+    let found = rights.find_value(&view.state, class, &reference).or_status()?;
+    let changes = reader.watch_every(PAUSE, class.into(), move |_, view, rights| {
+        let object = rights.find_value(&view.state, class, &reference).or_status()?;
+        Ok(rollout(&view.state, rights, class, object))
+    });
+    Ok(convert::response_for_named_object(changes, found.id, found.name.as_str()))
+}
+
+fn rollout(state: &State, rights: &Rights, class: Class, object: &Versioned) -> v1::Rollout {
+    let mut value = convert::value_with_versions(state, rights, class, object);
+    holders::describe(state, rights, object, &mut value);
+    let target = object.canary_version().unwrap_or_else(|| object.current());
+    let mut groups = visible_groups(state, rights, object);
+    let all = tally(groups.iter().map(|(_, group)| group), target);
+    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, one)| one.recipients.iter().map(urgency).max());
+    let share = share(groups.iter().map(|(_, group)| group.recipients.len()).collect());
+    let describe = |(name, mut group): (String, RecipientGroup)| {
+        let (tally, is_seen) = (Some(tally([&group], target)), !name.is_empty());
+        keep_most_urgent(&mut group.recipients, share, urgency);
+        let service = state.service_named(&name);
+        v1::RolloutGroup {
+            is_volume: service.is_some_and(|one| one.spec.is_volume()),
+            is_removed: is_seen && service.is_none(),
+            recipients: group.recipients.iter().map(|one| recipient(state, one, is_seen)).collect(),
+            name,
+            tally,
+        }
+    };
+    let groups = groups.into_iter().map(describe).collect();
+    v1::Rollout { value: Some(value), target, tally: Some(all), groups }
+}
+
+/// Merges the services that the caller may not see into one unnamed group. Leaving them out would
+/// make an old version look unused.
+fn visible_groups(
+    state: &State,
+    rights: &Rights,
+    object: &Versioned,
+) -> Vec<(String, RecipientGroup)> {
+    let all = state.recipients(object).into_iter();
+    let (mut groups, hidden): (Vec<_>, Vec<_>) =
+        all.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
+    let mut recipients: Vec<_> = hidden.into_iter().flat_map(|(_, one)| one.recipients).collect();
+    recipients.sort_by_key(|one| (!one.is_canary, one.held.first().copied(), one.kind));
+    if !recipients.is_empty() {
+        groups.push((String::new(), RecipientGroup { recipients, missing: 0 }));
+    }
+    groups
+}
+
+fn tally<'a>(
+    groups: impl IntoIterator<Item = &'a RecipientGroup>,
+    target: u32,
+) -> v1::RolloutTally {
+    let mut sum = v1::RolloutTally::default();
+    for group in groups {
+        sum.missing += group.missing;
+        sum.total += group.missing;
+        for one in &group.recipients {
+            let (has_target, state) = (one.held.first() == Some(&target), state_of(one));
+            sum.total += 1;
+            sum.reached += u64::from(has_target);
+            sum.lagging += u64::from(state >= RecipientState::Delayed);
+            sum.exempt += u64::from(state == RecipientState::Exempt && !has_target);
+        }
+    }
+    sum
+}
+
+fn state_of(recipient: &Recipient) -> RecipientState {
+    match &recipient.status {
+        RecipientStatus::Settled => RecipientState::Settled,
+        RecipientStatus::Exempt(_) => RecipientState::Exempt,
+        lag if lag.is_blocked() => RecipientState::Blocked,
+        _lag => RecipientState::Delayed,
+    }
+}
+
+fn urgency(recipient: &Recipient) -> (bool, bool, RecipientState) {
+    (recipient.status.is_blocked(), recipient.is_canary, state_of(recipient))
+}
+
+/// Shortens a list without changing its order.
+fn keep_most_urgent<T, U: Ord>(all: &mut Vec<T>, limit: usize, urgency: impl Fn(&T) -> U) {
+    if all.len() > limit {
+        let mut ranked: Vec<_> = all.drain(..).enumerate().collect();
+        ranked.sort_by_cached_key(|(_, one)| Reverse(urgency(one)));
+        ranked.truncate(limit);
+        ranked.sort_by_key(|(position, _)| *position);
+        all.extend(ranked.into_iter().map(|(_, one)| one));
+    }
+}
+
+/// Returns how many recipients each group may list, so that a large group cannot hide a small one.
+fn share(mut sizes: Vec<usize>) -> usize {
+    sizes.sort_unstable();
+    let mut room = RECIPIENTS_MAX;
+    for (size, groups_left) in sizes.iter().zip((1..=sizes.len()).rev()) {
+        if *size > room / groups_left {
+            return room / groups_left;
+        }
+        room -= size;
+    }
+    RECIPIENTS_MAX
+}
+
+fn recipient(state: &State, one: &Recipient, is_seen: bool) -> v1::RolloutRecipient {
+    let names =
+        is_seen.then(|| (one.name.clone(), state.node_name(one.node), one.status.to_string()));
+    let (name, node_hostname, reason) = names.unwrap_or_default();
+    v1::RolloutRecipient {
+        kind: one.kind.to_string(),
+        name,
+        node_hostname,
+        reason,
+        held: one.held.first().copied().unwrap_or(0),
+        wanted: one.wanted.unwrap_or(0),
+        also_held: one.held.iter().skip(1).copied().collect(),
+        is_canary: one.is_canary,
+        state: state_of(one).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_groups_share_what_small_ones_leave() {
+        assert_eq!(share(vec![1_990, 10]), RECIPIENTS_MAX);
+        assert_eq!(share(vec![9_000, 10, 1_500]), 995);
+    }
+
+    #[test]
+    fn shortening_keeps_the_urgent_in_order() {
+        let mut all = vec![1, 7, 0, 9, 2];
+        keep_most_urgent(&mut all, 3, |one| *one);
+        assert_eq!(all, [7, 9, 2]);
+    }
+}
