@@ -5,6 +5,7 @@ mod audit;
 mod certificates;
 mod list;
 mod overview;
+mod rollout;
 mod services;
 mod value;
 

@@ -1,0 +1,301 @@
+//! The rotation panel, which shows a version reaching each task, volume, container and unit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use coffer_proto::v1::rollouts_client::RolloutsClient;
+use coffer_proto::v1::{self, RecipientState, RolloutGroup, RolloutRecipient, RolloutTally};
+use tonic::{Response, Status, Streaming};
+
+use crate::cluster::{Channel, Cluster};
+use crate::error::ConsoleError;
+use crate::show::{Badge, Moment, Tone, count, number, url};
+
+/// The number of names in front of a reason, and of blind spots.
+const EXAMPLES_MAX: usize = 3;
+/// With more recipients than this, the blocks are drawn smaller.
+const LARGE_BLOCKS_MAX: u64 = 100;
+
+/// Opens a stream of an object's rollout. The whole stream causes one audit record.
+pub(super) async fn watch(
+    cluster: &Cluster,
+    is_config: bool,
+    name: &str,
+) -> Result<Streaming<v1::Rollout>, ConsoleError> {
+    Box::pin(cluster.call(|channel| open(channel, is_config, name))).await
+}
+
+/// Returns an object's rollout. Unlike `Inspect`, this does not read a config's value.
+pub(super) async fn load(
+    cluster: &Cluster,
+    is_config: bool,
+    name: &str,
+) -> Result<v1::Rollout, ConsoleError> {
+    Box::pin(
+        cluster.call(|channel| async move { first(open(channel, is_config, name).await?).await }),
+    )
+    .await
+}
+
+async fn open(
+    channel: Channel,
+    is_config: bool,
+    name: &str,
+) -> Result<Response<Streaming<v1::Rollout>>, Status> {
+    let mut client = RolloutsClient::new(channel);
+    let request = v1::InspectValueRequest { reference: name.to_owned() };
+    if is_config { client.watch_config(request).await } else { client.watch_secret(request).await }
+}
+
+/// Returns the first message of a stream, and closes the stream.
+pub(super) async fn first<T>(stream: Response<Streaming<T>>) -> Result<Response<T>, Status> {
+    let message = stream.into_inner().message().await?.map(Response::new);
+    message.ok_or_else(|| Status::unavailable("the manager closed the stream: try again"))
+}
+
+#[derive(Template)]
+#[template(path = "rollout.html")]
+pub(super) struct Panel {
+    headline: String,
+    /// The explanation of the recipients that the headline does not count.
+    remainder: String,
+    status: Badge,
+    tone: Tone,
+    percent: u64,
+    is_dense: bool,
+    notices: Vec<Notice>,
+    rows: Vec<Row>,
+    unlisted: u64,
+    legend: BTreeSet<Look>,
+}
+
+impl HtmlSafe for Panel {}
+
+struct Notice {
+    tone: Tone,
+    title: String,
+    at: Option<Moment>,
+    lines: Vec<String>,
+}
+
+struct Row {
+    name: String,
+    /// Absent if the service is hidden or was removed.
+    link: Option<String>,
+    icon: &'static str,
+    tally: RolloutTally,
+    blocks: Vec<Block>,
+    unlisted: u64,
+    /// The names of the recipients that share a reason, and that reason.
+    reasons: Vec<(String, String)>,
+}
+
+struct Block {
+    look: Look,
+    version: u32,
+    description: String,
+}
+
+/// The appearance of a block. Each has its own shape or mark as well as its own color.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Look {
+    Reached,
+    Canary,
+    Waiting,
+    Exempt,
+    Delayed,
+    Blocked,
+}
+
+impl Panel {
+    pub(super) fn new(rollout: &v1::Rollout, now: i64) -> Self {
+        let (tally, target) = (rollout.tally.unwrap_or_default(), rollout.target);
+        let value = rollout.value.as_ref();
+        let is_canary = value.is_some_and(|value| value.current != target);
+        let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
+        let legend: BTreeSet<_> =
+            rows.iter().flat_map(|row| &row.blocks).map(|one| one.look).collect();
+        let (tone, status) = match tally {
+            _ if is_canary => (Tone::Info, "Canary running"),
+            _ if legend.contains(&Look::Blocked) => (Tone::Bad, "Needs attention"),
+            RolloutTally { lagging: 1.., .. } => (Tone::Warn, "In progress"),
+            RolloutTally { missing: 1.., .. } => (Tone::Warn, "Tasks missing"),
+            _ if value.is_some_and(|one| !one.blind_spots.is_empty()) => {
+                (Tone::Warn, "Unconfirmed")
+            }
+            RolloutTally { total: 0, .. } => (Tone::Plain, "No holders"),
+            _ => (Tone::Good, "Complete"),
+        };
+        let notices = value.into_iter().flat_map(|value| {
+            [canary_notice(value, now), schedule_notice(value), blind_spot_notice(value)]
+        });
+        Self {
+            headline: headline(rollout),
+            remainder: remainder(tally, is_canary),
+            status: tone.badge(status),
+            tone: if is_canary { Tone::Info } else { Tone::Good },
+            percent: tally.reached.saturating_mul(100).checked_div(tally.total).unwrap_or(0),
+            is_dense: tally.total > LARGE_BLOCKS_MAX,
+            notices: notices.flatten().collect(),
+            unlisted: tally.total.saturating_sub(rows.iter().map(|row| row.tally.total).sum()),
+            rows,
+            legend,
+        }
+    }
+}
+
+impl Row {
+    fn new(group: &RolloutGroup, target: u32) -> Self {
+        let (name, icon) = match group.name.as_str() {
+            "" => ("Hidden from you", "lock"),
+            _ if group.is_removed => ("Removed", "trash"),
+            name => (name, if group.is_volume { "volume" } else { "services" }),
+        };
+        let has_page = !group.name.is_empty() && !group.is_removed;
+        let tally = group.tally.unwrap_or_default();
+        let listed = u64::try_from(group.recipients.len()).unwrap_or(u64::MAX);
+        let block = |one: &RolloutRecipient| Block {
+            look: Look::of(one, target),
+            version: one.held,
+            description: description(one),
+        };
+        Self {
+            name: name.to_owned(),
+            link: has_page.then(|| url("service", &[("name", name)])),
+            icon,
+            tally,
+            blocks: group.recipients.iter().map(block).collect(),
+            unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed),
+            reasons: reasons(&group.recipients),
+        }
+    }
+}
+
+impl Look {
+    fn of(recipient: &RolloutRecipient, target: u32) -> Self {
+        match recipient.state() {
+            RecipientState::Blocked => Self::Blocked,
+            RecipientState::Delayed => Self::Delayed,
+            RecipientState::Exempt => Self::Exempt,
+            RecipientState::Settled if recipient.is_canary => Self::Canary,
+            RecipientState::Settled if recipient.held == target => Self::Reached,
+            RecipientState::Settled => Self::Waiting,
+        }
+    }
+
+    fn class(self) -> &'static str {
+        match self {
+            Self::Reached => "good reached",
+            Self::Canary => "info reached canary",
+            Self::Waiting => "plain",
+            Self::Exempt => "plain exempt",
+            Self::Delayed => "warn lagging",
+            Self::Blocked => "bad lagging",
+        }
+    }
+
+    fn meaning(self) -> &'static str {
+        match self {
+            Self::Reached => "Up to date",
+            Self::Canary => "Canary",
+            Self::Waiting => "Waiting for the canary",
+            Self::Exempt => "Pinned to a version or label",
+            Self::Delayed => "Lagging",
+            Self::Blocked => "Needs attention",
+        }
+    }
+}
+
+fn headline(rollout: &v1::Rollout) -> String {
+    let RolloutTally { total, reached, .. } = rollout.tally.unwrap_or_default();
+    if total == 0 {
+        return "No task holds it".to_owned();
+    }
+    let mut recipients = rollout.groups.iter().flat_map(|group| &group.recipients);
+    let all =
+        count(total, if recipients.all(|one| one.kind == "task") { "task" } else { "holder" });
+    let verb = if reached == 1 { "has" } else { "have" };
+    format!("{} of {all} {verb} version {}", number(reached), rollout.target)
+}
+
+fn remainder(tally: RolloutTally, is_canary: bool) -> String {
+    let counts =
+        [(tally.lagging, "lagging"), (tally.missing, "not running"), (tally.exempt, "pinned")];
+    let counts = counts.into_iter().filter(|(amount, _)| *amount > 0);
+    let counts = counts.map(|(amount, state)| format!("{} {state}", number(amount)));
+    let canary = is_canary.then(|| "It becomes current if the canaries stay healthy".to_owned());
+    canary.into_iter().chain(counts).collect::<Vec<_>>().join(" · ")
+}
+
+/// Reports a canary that did not pass, until a later version replaces it.
+fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
+    let v1::Canary { version, state, reason, ended_at } = value.canary.as_ref()?;
+    if value.current == *version || value.versions.iter().any(|one| one.number > *version) {
+        return None;
+    }
+    let (tone, outcome) = match state.as_str() {
+        "failed" => (Tone::Bad, "failed and was rolled back"),
+        "aborted" => (Tone::Plain, "was aborted"),
+        _ => return None,
+    };
+    let title = format!("The canary of version {version} {outcome}");
+    Some(Notice { tone, title, at: Some(Moment::new(now, *ended_at)), lines: vec![reason.clone()] })
+}
+
+fn schedule_notice(value: &v1::Value) -> Option<Notice> {
+    let v1::RotationStatus { step, trouble, .. } = value.rotation.as_ref()?;
+    let tone = if trouble.is_empty() { Tone::Info } else { Tone::Warn };
+    let (tone, activity) = match step.as_str() {
+        "waiting" => (tone, "is waiting to create the next version"),
+        "testing" => (tone, "is setting up and testing the next version"),
+        "canary" => (tone, "is running its canary"),
+        "halted" => (Tone::Bad, "has halted"),
+        _ if trouble.is_empty() => return None,
+        _ => (tone, "needs attention"),
+    };
+    let title = format!("The scheduled rotation {activity}");
+    Some(Notice { tone, title, at: None, lines: vec![trouble.clone()] })
+}
+
+fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
+    let (title, lines) =
+        ("This picture may be incomplete".to_owned(), examples(&value.blind_spots));
+    (!lines.is_empty()).then_some(Notice { tone: Tone::Warn, title, at: None, lines })
+}
+
+/// Returns the first few texts, followed by a count of the rest.
+pub(super) fn examples(all: &[String]) -> Vec<String> {
+    let rest = all.len().saturating_sub(EXAMPLES_MAX);
+    let rest = (rest > 0).then(|| format!("and {rest} more"));
+    all.iter().take(EXAMPLES_MAX).cloned().chain(rest).collect()
+}
+
+fn reasons(recipients: &[RolloutRecipient]) -> Vec<(String, String)> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    for one in recipients.iter().filter(|one| !one.reason.is_empty()) {
+        names.entry((one.state(), &one.reason)).or_default().push(full_name(one));
+    }
+    let urgent_first = names.into_iter().rev();
+    urgent_first.map(|((_, why), names)| (examples(&names).join(", "), why.clone())).collect()
+}
+
+fn full_name(recipient: &RolloutRecipient) -> String {
+    let RolloutRecipient { kind, name, node_hostname, .. } = recipient;
+    let canary = if recipient.is_canary { " (canary)" } else { "" };
+    match kind.as_str() {
+        _ if name.is_empty() => format!("A {kind}{canary}"),
+        "task" => format!("{name} on {node_hostname}{canary}"),
+        _ => format!("{kind} {name} on {node_hostname}{canary}"),
+    }
+}
+
+fn description(recipient: &RolloutRecipient) -> String {
+    let RolloutRecipient { held, wanted, also_held, reason, .. } = recipient;
+    let version = if *held == 0 { "no version".to_owned() } else { format!("version {held}") };
+    let mut parts = vec![format!("{} has {version}", full_name(recipient))];
+    parts.extend(also_held.iter().map(|other| format!(" and also {other}")));
+    parts.extend((wanted != held && *wanted != 0).then(|| format!(", but should have {wanted}")));
+    parts.extend((!reason.is_empty()).then(|| format!(": {reason}")));
+    parts.concat()
+}
