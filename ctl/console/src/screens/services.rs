@@ -1,7 +1,138 @@
-use axum::Router;
+//! The lists of services and volumes.
 
-use crate::cluster::Cluster;
+mod detail;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::get;
+use coffer_proto::spec::ServiceSpec;
+use coffer_proto::v1;
+use coffer_proto::v1::services_client::ServicesClient;
+use serde::Deserialize;
+
+use super::rollout::examples;
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::page::{Page, Section};
+use crate::show::{Badge, Moment, Tone, number};
+
+const PAGE_ROWS: u32 = 50;
+/// Values of `UpdateStatus.progress`.
+const UPDATE_RUNNING: u32 = 0;
+const UPDATE_PAUSED: u32 = 1;
+
+const SERVICES: Kind = Kind {
+    noun: "service",
+    title: "Services",
+    icon: "services",
+    members: "Tasks",
+    purpose: "Programs that Coffer runs, and the secrets that they receive.",
+    example: "coffer service create --name web --secret db-password -- ./server",
+};
+const VOLUMES: Kind = Kind {
+    noun: "volume",
+    title: "Volumes",
+    icon: "volume",
+    members: "Nodes",
+    purpose: "Secrets for the containers and systemd units that you run yourself.",
+    example: "coffer volume create --secret db-password shop",
+};
+
+/// The words that differ between services and volumes.
+struct Kind {
+    noun: &'static str,
+    title: &'static str,
+    icon: &'static str,
+    members: &'static str,
+    purpose: &'static str,
+    example: &'static str,
+}
+
+#[derive(Deserialize)]
+struct Paging {
+    #[serde(default)]
+    after: String,
+}
+
+#[derive(Template)]
+#[template(path = "services.html")]
+struct ServiceList {
+    kind: Kind,
+    rows: Vec<Summary>,
+    is_first: bool,
+    next: String,
+}
+
+struct Summary {
+    spec: ServiceSpec,
+    status: Badge,
+    progress: String,
+    updated: Moment,
+}
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
+        .route("/services", get(|cluster, paging| list(cluster, paging, false)))
+        .route("/volumes", get(|cluster, paging| list(cluster, paging, true)))
+        .route("/service", get(detail::page))
+        .route("/live-service", get(detail::feed))
+}
+
+async fn list(
+    State(cluster): State<Cluster>,
+    Query(Paging { after }): Query<Paging>,
+    only_volumes: bool,
+) -> Result<Page, ConsoleError> {
+    let (kind, is_first) = (if only_volumes { VOLUMES } else { SERVICES }, after.is_empty());
+    let request =
+        v1::ListServicesRequest { limit: PAGE_ROWS, after, with_volumes: false, only_volumes };
+    let v1::ListServicesResponse { services, next, .. } =
+        call!(cluster, ServicesClient::list_services(request)).await?;
+    let rows = services.into_iter().map(|one| Summary::new(one, cluster.now())).collect();
+    Ok(Page::new(Section::Services, kind.title, &ServiceList { kind, rows, is_first, next }))
+}
+
+impl Summary {
+    fn new(service: v1::Service, now: i64) -> Self {
+        let running = (service.running_tasks, "running");
+        let (done, state) = service.job.map_or(running, |job| (job.completed, "completed"));
+        Self {
+            status: status(&service),
+            progress: format!("{} of {} {state}", number(done), number(service.desired_tasks)),
+            updated: Moment::new(now, service.updated_at),
+            spec: service.spec.unwrap_or_default(),
+        }
+    }
+
+    /// Returns whether the manager redacted the spec, because the caller may not read it.
+    fn is_hidden(&self) -> bool {
+        self.spec.command == ["(hidden)"]
+    }
+
+    fn grant_names(&self) -> Vec<String> {
+        let mut names: Vec<_> = self.spec.grants.iter().map(|grant| grant.name.clone()).collect();
+        names.sort();
+        names.extend(
+            self.spec.certificates.iter().map(|one| format!("{} certificate", one.profile)),
+        );
+        names.dedup();
+        examples(&names)
+    }
+}
+
+fn status(service: &v1::Service) -> Badge {
+    let (running, desired) = (service.running_tasks, service.desired_tasks);
+    match (service.job, service.update.as_ref().map(|update| update.progress)) {
+        (Some(job), _) if job.failed > 0 => Tone::Bad.badge("Failed"),
+        _ if desired == 0 && running == 0 => Tone::Plain.badge("Idle"),
+        (Some(job), _) if job.completed >= desired => Tone::Plain.badge("Complete"),
+        (Some(_), _) => Tone::Info.badge("In progress"),
+        (None, Some(UPDATE_PAUSED)) => Tone::Bad.badge("Update paused"),
+        (None, Some(UPDATE_RUNNING)) => Tone::Info.badge("Updating"),
+        _ if running == 0 => Tone::Bad.badge("Not running"),
+        _ if running < desired => Tone::Warn.badge("Degraded"),
+        _ => Tone::Good.badge("Running"),
+    }
 }

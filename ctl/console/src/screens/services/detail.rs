@@ -1,0 +1,163 @@
+//! The live page of one service or volume. It never shows the environment or the command's
+//! arguments, because people put passwords there.
+
+use std::cmp::Reverse;
+
+use askama::Template;
+use axum::extract::State;
+use axum::response::Response;
+use coffer_core::words::quoted;
+use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
+use coffer_proto::spec::Grant;
+use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::v1::{self, ServiceAndTasks, TaskState};
+use futures_util::StreamExt as _;
+use serde::Deserialize;
+use tonic::{Status, Streaming};
+
+use super::{Kind, SERVICES, Summary, UPDATE_PAUSED, VOLUMES};
+use crate::cluster::{Channel, Cluster};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::live;
+use crate::page::{Page, Section};
+use crate::screens::rollout::{examples, first};
+use crate::show::{Badge, Moment, Tone, url};
+
+const ROWS_MAX: usize = 100;
+/// The number of held versions in one row.
+const HELD_MAX: usize = 6;
+
+#[derive(Deserialize)]
+pub(super) struct Selection {
+    name: String,
+}
+
+#[derive(Template)]
+#[template(path = "service.html")]
+struct ServicePage {
+    kind: Kind,
+    summary: Summary,
+    problems: Vec<(&'static str, Vec<String>)>,
+    tasks: Vec<TaskRow>,
+    task_count: usize,
+    volume: Option<v1::VolumeStatus>,
+}
+
+struct TaskRow {
+    task: v1::Task,
+    state: Badge,
+    since: Moment,
+}
+
+pub(super) async fn page(
+    State(cluster): State<Cluster>,
+    Query(Selection { name }): Query<Selection>,
+) -> Result<Page, ConsoleError> {
+    let call = cluster.call(|channel| async move { first(watch(channel, name).await?).await });
+    let body = ServicePage::new(Box::pin(call).await?, cluster.now());
+    let name = body.summary.spec.name.as_str();
+    Ok(Page::new(Section::Services, name, &body).with_feed(url("live-service", &[("name", name)])))
+}
+
+pub(super) async fn feed(
+    State(cluster): State<Cluster>,
+    Query(Selection { name }): Query<Selection>,
+) -> Result<Response, ConsoleError> {
+    let changes = Box::pin(cluster.call(|channel| watch(channel, name))).await?;
+    let clock = cluster.clone();
+    let fragments = changes.map(move |next| Ok(ServicePage::new(next?, clock.now()).to_string()));
+    Ok(live::respond(&cluster, fragments))
+}
+
+async fn watch(
+    channel: Channel,
+    reference: String,
+) -> Result<tonic::Response<Streaming<ServiceAndTasks>>, Status> {
+    let mut client =
+        ServicesClient::new(channel).max_decoding_message_size(MESSAGE_MEMORY_BYTES_MAX);
+    client.watch(v1::InspectServiceRequest { reference }).await
+}
+
+impl ServicePage {
+    fn new(ServiceAndTasks { service, mut tasks, volume }: ServiceAndTasks, now: i64) -> Self {
+        let (service, task_count) = (service.unwrap_or_default(), tasks.len());
+        let has_ended = |task: &v1::Task| task.state() > TaskState::Running;
+        tasks.sort_by_key(|task| (task.error.is_empty(), has_ended(task)));
+        tasks.truncate(ROWS_MAX);
+        tasks.sort_by_key(|task| (has_ended(task), task.slot, Reverse(task.created_at)));
+        let row = |task: v1::Task| TaskRow {
+            state: state(&task),
+            since: Moment::new(now, task.status_at),
+            task,
+        };
+        Self {
+            kind: if volume.is_some() { VOLUMES } else { SERVICES },
+            problems: problems(&service, volume.as_ref()),
+            summary: Summary::new(service, now),
+            tasks: tasks.into_iter().map(row).collect(),
+            task_count,
+            volume,
+        }
+    }
+
+    fn facts(&self) -> Vec<(&'static str, String)> {
+        let spec = &self.summary.spec;
+        let mode = if spec.is_global { "Global" } else { "Replicated" };
+        let mut facts = vec![("Mode", format!("{mode}{}", if spec.is_job { " job" } else { "" }))];
+        facts.extend(spec.image.iter().map(|image| ("Image", image.reference.clone())));
+        if !spec.constraints.is_empty() {
+            facts.push(("Placement", spec.constraints.join(", ")));
+        }
+        if !self.summary.is_hidden() {
+            let follow = spec.follow.unwrap_or_default();
+            let effect = match (follow.how, follow.signal) {
+                (0, 0) => "Files change in place",
+                (0, _) => "Files change, with a signal",
+                (1, _) => "Tasks are replaced",
+                _ => "Versions stay pinned",
+            };
+            facts.push(("On rotation", effect.to_owned()));
+        }
+        facts
+    }
+
+    fn commands(&self) -> Vec<String> {
+        let (noun, name) = (self.kind.noun, quoted(&self.summary.spec.name));
+        let verbs = ["ps", "logs", "update --secret-add SECRET"].into_iter();
+        let verbs = verbs.filter(|verb| *verb != "logs" || self.volume.is_none());
+        verbs.map(|verb| format!("coffer {noun} {verb} {name}")).collect()
+    }
+}
+
+fn problems(
+    service: &v1::Service,
+    volume: Option<&v1::VolumeStatus>,
+) -> Vec<(&'static str, Vec<String>)> {
+    let mut all = vec![("A task cannot be placed", vec![service.obstacle.clone()])];
+    let paused = service.update.iter().filter(|update| update.progress == UPDATE_PAUSED);
+    all.extend(paused.map(|update| ("The update is paused", vec![update.message.clone()])));
+    if let Some(volume) = volume {
+        all.push(("Restarts have stopped", vec![volume.restart_failure.clone()]));
+        all.push(("This picture may be incomplete", examples(&volume.blind_spots)));
+    }
+    all.retain(|(_, lines)| lines.iter().any(|line| !line.is_empty()));
+    all
+}
+
+fn state(task: &v1::Task) -> Badge {
+    match task.state() {
+        TaskState::Complete => Tone::Plain.badge("Complete"),
+        TaskState::Shutdown | TaskState::Remove => Tone::Plain.badge("Stopped"),
+        TaskState::Failed => Tone::Bad.badge("Failed"),
+        TaskState::Rejected => Tone::Bad.badge("Rejected"),
+        TaskState::Orphaned => Tone::Warn.badge("Orphaned"),
+        _ if task.desired_state() > TaskState::Complete => Tone::Warn.badge("Stopping"),
+        TaskState::Running => Tone::Good.badge("Running"),
+        _ => Tone::Info.badge("Starting"),
+    }
+}
+
+fn class(grant: &Grant) -> &'static str {
+    if grant.class == 0 { "secret" } else { "config" }
+}
