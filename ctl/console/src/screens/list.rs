@@ -1,7 +1,199 @@
-use axum::Router;
+//! The lists of secrets and configs. The manager does the searching and paging.
 
-use crate::cluster::Cluster;
+mod cells;
+mod trash;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use coffer_proto::v1;
+use coffer_proto::v1::configs_client::ConfigsClient;
+use coffer_proto::v1::secrets_client::SecretsClient;
+use serde::Deserialize;
+
+use self::cells::{Due, Tags};
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::page::{Page, Section};
+use crate::show::{Moment, url};
+
+const PAGE_ROWS: u32 = 50;
+
+/// The values of the `expires` filter that the form offers, and their labels.
+const EXPIRY_CHOICES: [(&str, &str); 6] = [
+    ("", "Any expiry"),
+    ("past", "Expired"),
+    ("soon", "Expired or expiring"),
+    ("30d", "Within 30 days"),
+    ("any", "Has an expiry"),
+    ("never", "Never expires"),
+];
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
+        .route("/secrets", get(secrets))
+        .route("/configs", get(configs))
+        .route("/deleted", get(trash::list))
+        .route("/undelete", post(trash::undelete))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Selection {
+    folder: String,
+    q: String,
+    expires: String,
+    after: String,
+}
+
+impl Selection {
+    /// Returns whether the list shows matches from all folders rather than one folder.
+    fn is_search(&self) -> bool {
+        !self.q.trim().is_empty() || !self.expires.is_empty()
+    }
+
+    fn request(&self) -> v1::ListValuesRequest {
+        let pairs = [("search", self.q.trim()), ("expires", self.expires.as_str())];
+        let filters = pairs.into_iter().filter(|(_, value)| !value.is_empty());
+        v1::ListValuesRequest {
+            limit: PAGE_ROWS,
+            after: self.after.clone(),
+            filters: filters
+                .map(|(key, value)| v1::Filter { key: key.into(), value: value.into() })
+                .collect(),
+            folder: (!self.is_search()).then(|| self.prefix()),
+            is_brief: true,
+            ..Default::default()
+        }
+    }
+
+    /// Returns the folder with its trailing slash, or nothing for the top level and for a search.
+    fn prefix(&self) -> String {
+        let path = self.folder.trim_matches('/');
+        if path.is_empty() || self.is_search() { String::new() } else { format!("{path}/") }
+    }
+
+    fn pager(&self, path: &str, next: &str) -> Pager {
+        let Self { folder, q, expires, after } = self;
+        let page = |after: &str| {
+            url(path, &[("folder", folder), ("q", q), ("expires", expires), ("after", after)])
+        };
+        Pager {
+            first: (!after.is_empty()).then(|| page("")),
+            next: (!next.is_empty()).then(|| page(next)),
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "list_pager.html")]
+struct Pager {
+    first: Option<String>,
+    next: Option<String>,
+}
+
+impl askama::filters::HtmlSafe for Pager {}
+
+struct Link {
+    text: String,
+    href: String,
+}
+
+struct Row {
+    link: Link,
+    tags: Tags,
+    version: u32,
+    is_unreadable: bool,
+    written: Option<Moment>,
+    rotation: Option<Due>,
+    expiry: Option<Due>,
+}
+
+#[derive(Template)]
+#[template(path = "list.html")]
+struct ValueList {
+    kind: &'static str,
+    selection: Selection,
+    title: String,
+    /// The folders above this one, outermost first.
+    crumbs: Vec<Link>,
+    new_href: String,
+    folders: Vec<Link>,
+    rows: Vec<Row>,
+    pager: Pager,
+    error: Option<ConsoleError>,
+}
+
+async fn secrets(
+    State(cluster): State<Cluster>,
+    Query(selection): Query<Selection>,
+) -> Result<Page, ConsoleError> {
+    let response = call!(cluster, SecretsClient::list(selection.request())).await;
+    render((Section::Secrets, "secret", "Secrets"), selection, response, cluster.now())
+}
+
+async fn configs(
+    State(cluster): State<Cluster>,
+    Query(selection): Query<Selection>,
+) -> Result<Page, ConsoleError> {
+    let response = call!(cluster, ConfigsClient::list(selection.request())).await;
+    render((Section::Configs, "config", "Configs"), selection, response, cluster.now())
+}
+
+fn render(
+    (section, kind, heading): (Section, &'static str, &str),
+    selection: Selection,
+    response: Result<v1::ListValuesResponse, ConsoleError>,
+    now: i64,
+) -> Result<Page, ConsoleError> {
+    let (listed, error) = match response {
+        // Keep the form, so that the search can be corrected.
+        Err(error) if error.status == StatusCode::BAD_REQUEST => {
+            (v1::ListValuesResponse::default(), Some(error))
+        }
+        response => (response?, None),
+    };
+    // The folder's name comes from the address, so show it only if the folder exists.
+    let is_empty = listed.values.is_empty() && listed.folders.is_empty();
+    let (path, prefix) =
+        (format!("{kind}s"), if is_empty { String::new() } else { selection.prefix() });
+    let folder_link = |folder: &str| Link {
+        text: folder.rsplit('/').nth(1).unwrap_or(heading).to_owned(),
+        href: url(&path, &[("folder", folder)]),
+    };
+    let ancestors = prefix.match_indices('/').filter_map(|(at, _)| prefix.get(..=at));
+    let mut crumbs: Vec<_> = std::iter::once("").chain(ancestors).map(folder_link).collect();
+    let row = |value: &v1::Value| {
+        let v1::ValueSpec { name, labels, .. } = value.spec();
+        let text = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
+        Row {
+            link: Link { text, href: url(kind, &[("name", name)]) },
+            tags: Tags::new(labels),
+            version: value.current,
+            is_unreadable: value.is_unreadable,
+            written: (value.current_created_at > 0)
+                .then(|| Moment::new(now, value.current_created_at)),
+            rotation: value.rotation.as_ref().map(|status| Due::rotation(status, now)),
+            expiry: value.expiry.and_then(|expiry| Due::expiry(expiry, now)),
+        }
+    };
+    let list = ValueList {
+        kind,
+        title: crumbs.pop().map(|link| link.text).unwrap_or_default(),
+        crumbs,
+        new_href: url("new", &[("kind", kind), ("folder", &prefix)]),
+        folders: listed.folders.iter().map(|folder| folder_link(folder)).collect(),
+        rows: listed.values.iter().map(row).collect(),
+        pager: selection.pager(&path, &listed.next),
+        selection,
+        error,
+    };
+    let page = Page::new(section, &list.title, &list);
+    Ok(match list.error {
+        Some(error) => page.with_status(error.status),
+        None => page.outdated_by(kind, listed.index),
+    })
 }
