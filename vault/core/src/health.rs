@@ -5,6 +5,7 @@ mod delivery;
 mod expiry;
 mod raft;
 mod rotation;
+pub mod timeline;
 mod topic;
 pub mod unlock;
 mod webhook;
@@ -78,8 +79,12 @@ impl ManagerFacts {
 
     /// Returns the time after which the manager's certificate is overdue for renewal.
     pub fn certificate_late_secs(&self) -> u64 {
-        let share = self.certificate_lifetime_secs.saturating_mul(15).div_euclid(100);
-        self.certificate_expiry_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
+        Self::late_secs(self.certificate_expiry_secs, self.certificate_lifetime_secs)
+    }
+
+    fn late_secs(expiry_secs: u64, lifetime_secs: u64) -> u64 {
+        let share = lifetime_secs.saturating_mul(15).div_euclid(100);
+        expiry_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
     }
 }
 

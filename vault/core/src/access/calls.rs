@@ -163,6 +163,7 @@ calls! {
     CertificatesLog = 33, "/coffer.v1.Certificates/Log", CallRule::Right(See, Cluster);
     CertificatesVerifyLog = 34, "/coffer.v1.Certificates/VerifyLog", CallRule::Right(See, Cluster);
     CertificatesCrl = 35, "/coffer.v1.Certificates/Crl", CallRule::Right(See, Cluster);
+    CertificatesTimeline = 680, "/coffer.v1.Certificates/Timeline", CallRule::Right(See, Secret);
     RootsRotate = 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE;
     RootsStatus = 37, "/coffer.v1.Roots/Status", CallRule::Right(See, Cluster);
     RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Right(See, Cluster);

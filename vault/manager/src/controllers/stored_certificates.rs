@@ -92,7 +92,7 @@ impl StoredCertificates {
         };
         match manager.open_version(class, id, version) {
             Ok(value) => {
-                let found = Validity::of_first(value.expose());
+                let found = Validity::of_first(value.expose()).map(|one| (version.number, one));
                 manager.meters().stored_certificates.note(class, id, found);
             }
             Err(_) => self.closed.push((class, id)),

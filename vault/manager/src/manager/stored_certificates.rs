@@ -5,23 +5,35 @@ use std::collections::BTreeMap;
 
 use coffer_core::health::StoredCertificate;
 use coffer_core::id::ObjectId;
-use coffer_core::secret::Class;
+use coffer_core::secret::{Class, Versioned};
 use coffer_core::state::State;
 use coffer_pki::validity::Validity;
 use parking_lot::Mutex;
 
-/// The validity period for each object whose current version contains a certificate.
+/// A version's number, and the validity period of the certificate in it.
+type Finding = (u32, Validity);
+
+/// The finding for each object whose current version contains a certificate.
 #[derive(Default)]
-pub struct StoredCertificates(Mutex<BTreeMap<(Class, ObjectId), Validity>>);
+pub struct StoredCertificates(Mutex<BTreeMap<(Class, ObjectId), Finding>>);
 
 impl StoredCertificates {
     /// Records the result of inspecting an object's current version.
-    pub fn note(&self, class: Class, id: ObjectId, found: Option<Validity>) {
+    pub fn note(&self, class: Class, id: ObjectId, found: Option<Finding>) {
         let mut known = self.0.lock();
         match found {
-            Some(validity) => known.insert((class, id), validity),
+            Some(finding) => known.insert((class, id), finding),
             None => known.remove(&(class, id)),
         };
+    }
+
+    /// Returns the expiry of the certificate in an object's current version as Unix nanoseconds,
+    /// or 0 if none is known.
+    pub fn expires_at(&self, class: Class, object: &Versioned) -> i64 {
+        let found = self.0.lock().get(&(class, object.id)).copied();
+        let found = found.filter(|(version, _)| *version == object.current());
+        let secs = found.map_or(0, |(_, validity)| validity.not_after_secs);
+        i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX)
     }
 
     /// Drops the entries for removed objects.
@@ -32,7 +44,7 @@ impl StoredCertificates {
     /// Returns all entries with their objects' names.
     pub fn named(&self, state: &State) -> Vec<StoredCertificate> {
         let known = self.0.lock();
-        let named = known.iter().filter_map(|((class, id), validity)| {
+        let named = known.iter().filter_map(|((class, id), (_, validity))| {
             let name = &state.of_class(*class).get(*id)?.name;
             Some(StoredCertificate { object: format!("{class} {name}"), validity: *validity })
         });

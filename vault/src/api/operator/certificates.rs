@@ -1,4 +1,7 @@
-//! The `Certificates` service: the log of issued certificates, and the revocation list.
+//! The `Certificates` service: the log of issued certificates, the revocation list, and the
+//! timeline.
+
+mod timeline;
 
 use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
@@ -16,6 +19,14 @@ use crate::api::convert;
 use crate::node::Daemon;
 
 impl Certificates for Daemon {
+    async fn timeline(
+        &self,
+        request: Request<v1::TimelineRequest>,
+    ) -> Result<Response<v1::TimelineResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        timeline::page(&manager, &view.state, &rights, request.get_ref()).map(Response::new)
+    }
+
     async fn log(
         &self,
         request: Request<v1::CertificateLogRequest>,

@@ -1,0 +1,234 @@
+//! Lists the certificates of every kind by expiry.
+
+use std::collections::BTreeMap;
+
+use coffer_pki::validity::Validity;
+
+use super::{ManagerFacts, StoredCertificate};
+use crate::access::{Kind, Rights, Verb};
+use crate::limits::ROOT_WARN_SECS;
+use crate::state::State;
+use crate::workload::limits::SIGNER_WARN_SECS;
+use crate::workload::{Holder, Record};
+
+/// The number of ACME certificates, and of those issued by hand, that are listed.
+const ISSUED_MAX: usize = 10_000;
+/// More self-renewing entries of one kind than this are folded into one.
+const UNFOLDED_MAX: usize = 3;
+
+/// The kinds of entries.
+pub const KINDS: [&str; 6] = ["authority", "node", "service", "acme", "issued", "stored"];
+
+/// One certificate, or the first to expire of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimelineEntry {
+    pub kind: &'static str,
+    /// Empty if the entry stands for all healthy certificates of its kind.
+    pub name: String,
+    /// The object or identity that has the certificate, such as `secret web-tls`.
+    pub holder: String,
+    pub validity: Validity,
+    pub is_automatic: bool,
+    pub needs_attention: bool,
+    pub count: usize,
+}
+
+/// The certificates that one caller may see.
+pub struct Timeline {
+    now_secs: u64,
+    pub entries: Vec<TimelineEntry>,
+    pub is_truncated: bool,
+}
+
+impl Timeline {
+    /// Collects the certificates in use. It visits every node, task and record.
+    pub fn of(state: &State, rights: &Rights, stored: &[StoredCertificate], now_secs: u64) -> Self {
+        let mut timeline = Self { now_secs, entries: Vec::new(), is_truncated: false };
+        let sees = |kind| rights.require_some(Verb::See, kind).is_ok();
+        if sees(Kind::Cluster) {
+            timeline.add_roots(state);
+        }
+        if sees(Kind::Node) {
+            timeline.add_nodes(state);
+        }
+        if sees(Kind::Cert) {
+            timeline.add_workload_cas(state);
+            timeline.add_services(state, rights);
+            timeline.add_issued(state, rights);
+        }
+        for one in stored {
+            let (kind, name) = one.object.split_once(' ').unwrap_or_default();
+            if Kind::parse(kind).is_ok_and(|kind| rights.may(Verb::See, kind, name)) {
+                timeline.entries.push(TimelineEntry {
+                    needs_attention: now_secs > one.late_secs(),
+                    ..entry("stored", name, &one.object, one.validity)
+                });
+            }
+        }
+        timeline.entries.sort_by_key(|one| one.validity.not_after_secs);
+        timeline
+    }
+
+    /// Folds the healthy certificates that renew themselves into one entry per kind. They are
+    /// short-lived, and would otherwise come before all those that need a person.
+    pub fn fold(&mut self) {
+        for kind in ["node", "service", "acme"] {
+            let is_routine = |one: &TimelineEntry| one.kind == kind && !one.needs_attention;
+            let routine = self.entries.iter().filter(|one| is_routine(one));
+            if routine.clone().count() <= UNFOLDED_MAX {
+                continue;
+            }
+            let mut total = Some(routine.map(|one| one.count).sum());
+            self.entries.retain_mut(|one| {
+                if is_routine(one) {
+                    let Some(total) = total.take() else { return false };
+                    (one.name, one.holder, one.count) = (String::new(), String::new(), total);
+                }
+                true
+            });
+        }
+    }
+
+    fn add_roots(&mut self, state: &State) {
+        let Some(cluster) = state.cluster() else { return };
+        let bundle = cluster.bundle();
+        let roots = bundle.split_inclusive("-----END CERTIFICATE-----");
+        let api = cluster.api_root.iter().map(|root| ("API root", "API", &*root.certificate));
+        for (name, holder, pem) in roots.map(|pem| ("Cluster root", "cluster", pem)).chain(api) {
+            let Some(validity) = Validity::of_first(pem.as_bytes()) else { continue };
+            let needs_attention = self.left_secs(validity) < ROOT_WARN_SECS;
+            let root = entry("authority", name, holder, validity);
+            self.entries.push(TimelineEntry { needs_attention, ..root });
+        }
+    }
+
+    fn add_nodes(&mut self, state: &State) {
+        for node in state.nodes() {
+            let Some(validity) = Validity::of_first(node.certificate.as_bytes()) else { continue };
+            let lifetime_secs = validity.not_after_secs.saturating_sub(validity.not_before_secs);
+            let late_secs = ManagerFacts::late_secs(validity.not_after_secs, lifetime_secs);
+            self.entries.push(TimelineEntry {
+                is_automatic: true,
+                needs_attention: self.now_secs > late_secs,
+                ..entry("node", &node.hostname, &format!("node {}", node.id), validity)
+            });
+        }
+    }
+
+    fn add_workload_cas(&mut self, state: &State) {
+        let Some(authority) = &state.workload().authority else { return };
+        for ca in &authority.cas {
+            let is_active = ca.id == authority.active || ca.id == authority.root().id;
+            if !is_active && !authority.is_next(ca) {
+                continue;
+            }
+            let role = if ca.is_root() { "root" } else { "signing CA" };
+            let name = format!("Workload {role}{}", if is_active { "" } else { " (next)" });
+            let validity =
+                Validity { not_before_secs: ca.start_secs, not_after_secs: ca.expiry_secs };
+            self.entries.push(TimelineEntry {
+                is_automatic: !ca.is_root() && state.workload().keys.contains_key(&ca.root),
+                needs_attention: self.left_secs(validity) < SIGNER_WARN_SECS,
+                ..entry("authority", &name, "workloads", validity)
+            });
+        }
+    }
+
+    /// Adds one entry for each grant of a service or volume, from what its tasks really hold.
+    fn add_services(&mut self, state: &State, rights: &Rights) {
+        for service in state.services().iter() {
+            let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
+            for one in state.task_certificates(service) {
+                let Some(record) = one.record.filter(|it| rights.sees_certificate(it)) else {
+                    continue;
+                };
+                let (records, is_failing) = grants.entry(&one.grant.target).or_default();
+                records.insert(record.position(), record);
+                *is_failing |= record.is_overdue(self.now_secs)
+                    || record.revoked.is_some()
+                    || one.holding.is_some_and(|holding| !holding.report.error.is_empty());
+            }
+            let noun = if service.spec.is_volume() { "volume" } else { "service" };
+            for (records, needs_attention) in grants.into_values() {
+                self.entries.extend(records.values().next().map(|first| TimelineEntry {
+                    needs_attention,
+                    count: records.len(),
+                    ..of_record("service", first, &format!("{noun} {}", service.spec.name))
+                }));
+            }
+        }
+    }
+
+    /// Adds the certificates that are held outside the cluster. As in the warnings, a later
+    /// certificate for the same names counts as a renewal.
+    fn add_issued(&mut self, state: &State, rights: &Rights) {
+        let (mut acme, mut by_hand) = (BTreeMap::new(), BTreeMap::new());
+        for record in state.workload().records.after(None) {
+            let latest = match record.request.holder {
+                Holder::Acme { .. } => &mut acme,
+                Holder::User => &mut by_hand,
+                Holder::Service { .. } | Holder::Task { .. } => continue,
+            };
+            let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
+            if !is_in_use || !rights.sees_certificate(record) {
+                continue;
+            }
+            let key = (record.request.scope(), &record.request.names);
+            if latest.len() < ISSUED_MAX || latest.contains_key(&key) {
+                latest.insert(key, record);
+            } else {
+                self.is_truncated = true;
+            }
+        }
+        for (kind, records) in [("acme", acme), ("issued", by_hand)] {
+            self.entries.extend(records.into_values().map(|record| TimelineEntry {
+                needs_attention: record.is_overdue(self.now_secs),
+                ..of_record(kind, record, &record.request.holder_name())
+            }));
+        }
+    }
+
+    fn left_secs(&self, validity: Validity) -> u64 {
+        validity.not_after_secs.saturating_sub(self.now_secs)
+    }
+}
+
+fn entry(kind: &'static str, name: &str, holder: &str, validity: Validity) -> TimelineEntry {
+    TimelineEntry {
+        kind,
+        name: name.to_owned(),
+        holder: holder.to_owned(),
+        validity,
+        is_automatic: false,
+        needs_attention: false,
+        count: 1,
+    }
+}
+
+fn of_record(kind: &'static str, record: &Record, holder: &str) -> TimelineEntry {
+    let name = record.request.names.first();
+    let name = name.map_or_else(|| record.serial.to_string(), ToString::to_string);
+    let validity =
+        Validity { not_before_secs: record.issued_secs, not_after_secs: record.expiry_secs };
+    let is_automatic = record.request.holder != Holder::User;
+    TimelineEntry { is_automatic, ..entry(kind, &name, holder, validity) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folding_keeps_certificates_that_need_a_person() {
+        let validity = Validity { not_before_secs: 0, not_after_secs: 9 };
+        let mut entries = vec![entry("node", "healthy", "", validity); 5];
+        entries
+            .push(TimelineEntry { needs_attention: true, ..entry("node", "late", "", validity) });
+        entries.extend(vec![entry("stored", "tls", "", validity); 4]);
+        entries.push(entry("service", "web", "", validity));
+        let mut timeline = Timeline { now_secs: 1, entries, is_truncated: false };
+        timeline.fold();
+        let shown = timeline.entries.iter().map(|one| format!("{}{}", one.name, one.count));
+        assert_eq!(shown.collect::<Vec<_>>().join(" "), "5 late1 tls1 tls1 tls1 tls1 web1");
+    }
+}

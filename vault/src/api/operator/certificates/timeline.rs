@@ -1,0 +1,67 @@
+//! Pages of the certificate timeline.
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::health::timeline::{KINDS, Timeline, TimelineEntry};
+use coffer_core::limits::PAGE_DEFAULT;
+use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_os::clock;
+use coffer_proto::v1;
+use tonic::Status;
+
+const ATTENTION: &str = "attention";
+
+pub(super) fn page(
+    manager: &Manager,
+    state: &State,
+    rights: &Rights,
+    request: &v1::TimelineRequest,
+) -> Result<v1::TimelineResponse, Status> {
+    let views = KINDS.into_iter().chain([ATTENTION, ""]);
+    if !views.clone().any(|view| view == request.show) {
+        let text = format!("expected {ATTENTION}, or one of these kinds: {}", KINDS.join(", "));
+        return Err(Status::invalid_argument(text));
+    }
+    let stored = manager.meters().stored_certificates.named(state);
+    let mut timeline = Timeline::of(state, rights, &stored, clock::now().secs());
+    if request.show.is_empty() {
+        timeline.fold();
+    }
+    let total = |view: &str| number(select(&timeline, view).map(|one| one.count).sum());
+    let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
+    let mut rest = select(&timeline, &request.show).skip(offset);
+    let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
+    let forbidden = kinds.filter(|kind| rights.require_some(Verb::See, *kind).is_err());
+    Ok(v1::TimelineResponse {
+        entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),
+        next: rest.next().map_or(0, |_| number(offset.saturating_add(PAGE_DEFAULT))),
+        counts: views.map(|view| (view.to_owned(), total(view))).collect(),
+        is_truncated: timeline.is_truncated,
+        forbidden: forbidden.map(|kind| kind.to_string()).collect(),
+    })
+}
+
+fn select<'a>(timeline: &'a Timeline, view: &'a str) -> impl Iterator<Item = &'a TimelineEntry> {
+    timeline.entries.iter().filter(move |one| match view {
+        "" => true,
+        ATTENTION => one.needs_attention,
+        kind => one.kind == kind,
+    })
+}
+
+fn message(entry: &TimelineEntry) -> v1::TimelineEntry {
+    v1::TimelineEntry {
+        kind: entry.kind.to_owned(),
+        name: entry.name.clone(),
+        holder: entry.holder.clone(),
+        start_secs: entry.validity.not_before_secs,
+        expiry_secs: entry.validity.not_after_secs,
+        is_automatic: entry.is_automatic,
+        needs_attention: entry.needs_attention,
+        count: number(entry.count),
+    }
+}
+
+fn number(count: usize) -> u64 {
+    u64::try_from(count).unwrap_or(u64::MAX)
+}
