@@ -41,6 +41,9 @@ pub(super) async fn inspect(
 fn json_object(class: Class, found: &v1::Value) -> Value {
     let mut object = json!(objects::value(found, class == Class::Config));
     expiry::add_json(&mut object, found.expiry);
+    if found.certificate_expires_at != 0 {
+        object["CertificateExpiresAt"] = human::rfc3339(found.certificate_expires_at).into();
+    }
     object["Versions"] = holders::json_versions(found).into();
     if let Some(status) = &found.rotation {
         object["Rotation"] = schedule::json(status);
@@ -67,15 +70,20 @@ fn pretty_text(class: Class, found: &v1::Value) -> String {
     let created = human::pretty_time(found.created_at);
     let updated = human::pretty_time(found.updated_at);
     let expiry = expiry::pretty_lines(found.expiry);
+    let certificate = match found.certificate_expires_at {
+        0 => String::new(),
+        at => format!("Certificate:       expires {}\n", human::to_the_second(at)),
+    };
     match class {
         Class::Secret => format!(
             "ID:                {id}\nName:              {name}\n{labels}{driver}\
-             Created at:        {created}\nUpdated at:        {updated}\n{expiry}{rotation}{versions}"
+             Created at:        {created}\nUpdated at:        {updated}\n{expiry}\
+             {certificate}{rotation}{versions}"
         ),
         Class::Config => format!(
             "ID:\t\t\t{id}\nName:\t\t\t{name}\n{labels}\
-             Created at:            \t{created}\nUpdated at:            \t{updated}\n{versions}\
-             Data:\n{}\n",
+             Created at:            \t{created}\nUpdated at:            \t{updated}\n\
+             {certificate}{versions}Data:\n{}\n",
             String::from_utf8_lossy(&found.data)
         ),
     }
