@@ -42,9 +42,6 @@ pub(crate) const VERIFY_DEADLINE: Duration = Duration::from_mins(10);
 /// have arrived. The stream has no marker for the end of the past events.
 pub(crate) const EVENTS_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The maximum number of objects shown in one audit row. A single batch call can affect thousands.
-pub(crate) const AUDIT_OBJECTS_SHOWN: usize = 3;
-
 /// The maximum length of a reply to a confirmation prompt.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 256;
 

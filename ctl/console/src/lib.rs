@@ -11,5 +11,6 @@ mod live;
 mod page;
 mod screens;
 mod show;
+pub mod wording;
 
 pub use cluster::{Channel, Environment};

@@ -2,14 +2,13 @@
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_client::AuditClient;
-use tonic::Code;
 
 use super::streams::ResponseStream;
 use super::{CallError, Client};
 use crate::limits::VERIFY_DEADLINE;
 
 pub(crate) use v1::audit_answer::Answer;
-pub(crate) use v1::{AuditCursor, AuditObject, AuditQuery, AuditRecord, VerifiedLog};
+pub(crate) use v1::{AuditCursor, AuditQuery, AuditRecord, VerifiedLog};
 
 impl Client {
     /// Streams audit records and notices. Responses of an unknown kind are returned as `None`.
@@ -41,16 +40,5 @@ impl Client {
     pub(crate) async fn checkpoint_audit(&self) -> Result<v1::CheckpointResponse, CallError> {
         let mut audit = AuditClient::new(self.channel.clone());
         self.request(audit.checkpoint(v1::CheckpointRequest {})).await
-    }
-}
-
-/// Returns a record's outcome, such as `OK` or `NotFound`.
-pub(crate) fn outcome(record: &AuditRecord) -> String {
-    match Code::from_i32(record.outcome.cast_signed()) {
-        Code::Ok if record.open.as_ref().is_some_and(|open| !open.gap.is_empty()) => {
-            "Gap".to_owned()
-        }
-        Code::Ok => "OK".to_owned(),
-        code => format!("{code:?}"),
     }
 }

@@ -1,5 +1,6 @@
 //! Text and JSON formatting of gained and lost permissions.
 
+use coffer_console::wording::access::{listed, objects, right};
 use coffer_core::words::quoted;
 use serde_json::{Value, json};
 
@@ -29,24 +30,6 @@ pub(super) fn sentence(effect: &Effect) -> String {
     )
 }
 
-/// Formats a permission, such as `see, read on secret/shop-* except shop-db`.
-pub(super) fn right(effect: &Effect) -> String {
-    let Effect { verbs, kind, names, except, .. } = effect;
-    let slash = if names.is_empty() { "" } else { "/" };
-    let except =
-        if except.is_empty() { String::new() } else { format!(" except {}", except.join(", ")) };
-    format!("{} on {kind}{slash}{names}{except}", verbs.join(", "))
-}
-
-/// Formats the matching objects as ` (today: shop-db, shop-key)`, if the manager included them.
-pub(super) fn objects(effect: &Effect) -> String {
-    effect
-        .objects
-        .as_ref()
-        .map(|objects| format!(" (today: {})", listed(objects)))
-        .unwrap_or_default()
-}
-
 /// Returns a line that lists the affected secrets, or `None` if there are none. If the list is
 /// truncated, the line includes a command that shows them all.
 pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
@@ -57,18 +40,6 @@ pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
         prefix => format!("; to list them: coffer secret ls --filter name={}", quoted(prefix)),
     };
     Some(format!("\n  {}{}{rest}", effect.names, objects(effect)))
-}
-
-fn listed(sample: &Sample) -> String {
-    let first = sample.first.join(", ");
-    let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
-    match (sample.count, more, sample.is_truncated) {
-        (0, _, false) => "none".to_owned(),
-        (0, _, true) => "not counted".to_owned(),
-        (_, 0, false) => first,
-        (_, more, false) => format!("{first} and {more} more"),
-        (_, more, true) => format!("{first} and over {more} more"),
-    }
 }
 
 /// Converts effects to JSON.

@@ -1,6 +1,7 @@
 //! `coffer access ls`, `inspect` and `who`. The managers limit the results to what the caller can
 //! see.
 
+use coffer_console::wording::access::{status, via};
 use coffer_core::access::SubjectName;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::{clock, human, out};
+use crate::{clock, out};
 
 const SUBJECT_COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
@@ -61,24 +62,6 @@ fn subject_row(subject: &Subject, now_ns: i64) -> Row {
 
 fn kind(subject: &Subject) -> &'static str {
     if subject.is_group { "group" } else { "identity" }
-}
-
-/// Returns an identity's status. The status is empty for a group, and for an identity whose details
-/// the manager withheld because the caller may not see all access rules.
-fn status(subject: &Subject, now_ns: i64) -> String {
-    let word = match subject {
-        Subject { is_group: true, .. } => "",
-        Subject { is_suspended: true, .. } => "suspended",
-        Subject { until, .. } if (1..=now_ns).contains(until) => "expired",
-        Subject { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
-            "invited"
-        }
-        Subject { id, .. } if id.is_empty() => "",
-        Subject { logins, tokens, .. } if logins.is_empty() && tokens.is_empty() => "no login",
-        Subject { until: 0, .. } => "active",
-        Subject { until, .. } => return format!("until {}", human::to_the_second(*until)),
-    };
-    word.to_owned()
 }
 
 /// Prints the details of the named subjects.
@@ -136,13 +119,8 @@ pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Resu
 }
 
 fn holder_row(holder: RightHolder) -> Row {
+    let how = via(&holder);
     let binding = holder.binding.unwrap_or_default();
-    let by = if binding.subject == holder.subject {
-        "own binding".to_owned()
-    } else {
-        format!("group {}", binding.subject)
-    };
-    let how = if holder.by_use { format!("{by}, through a service that it deploys") } else { by };
     let cells =
         vec![holder.subject, binding.role, binding.names, display::expiry_cell(binding.until), how];
     Row { cells, labels: Labels::new(), mark: "" }
@@ -151,6 +129,7 @@ fn holder_row(holder: RightHolder) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::human;
 
     #[test]
     fn status_shows_whether_identity_can_log_in() {

@@ -2,11 +2,12 @@
 
 use std::io::{self, IsTerminal as _};
 
+use coffer_console::wording::access::additions;
 use coffer_core::access::Verdict;
 use coffer_core::id::ObjectId;
 use coffer_core::time::lifetime;
 
-use super::{AccessError, display, effects};
+use super::{AccessError, display};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};
 use crate::client::{AccessRequest, Client, Labels};
 use crate::commands::versioned::confirm;
@@ -135,15 +136,4 @@ fn screen(request: &AccessRequest) -> String {
         request.reason,
         additions(request).join("\n  ")
     )
-}
-
-fn additions(request: &AccessRequest) -> Vec<String> {
-    if request.effects.is_empty() {
-        return vec!["nothing beyond what existing bindings already grant".to_owned()];
-    }
-    let lines = request.effects.iter().map(|effect| {
-        let longer = if effect.from.is_some() { ", with a later expiry" } else { "" };
-        format!("{}{longer}{}", effects::right(effect), effects::objects(effect))
-    });
-    lines.collect()
 }

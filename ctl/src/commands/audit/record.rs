@@ -1,16 +1,13 @@
 //! Formats an audit record as a table row or as `--format` fields. Records of API calls and of file
 //! opens use the same layout.
 
+use coffer_console::wording::audit::{has_no_caller, is_remote, notes, objects, outcome, service};
+pub(super) use coffer_console::wording::audit::{host, who};
 use serde_json::{Value, json};
 
-use crate::client::audit::{AuditObject, AuditRecord, outcome};
-use crate::commands::service::SHORT_ID;
+use crate::client::audit::AuditRecord;
 use crate::human;
-use crate::limits::AUDIT_OBJECTS_SHOWN;
 use crate::page::{Page, Tone, wrap};
-
-/// The UID that managers record for remote callers.
-const REMOTE_UID: u32 = u32::MAX - 1;
 
 pub(super) fn header(mut page: Page) -> Page {
     let text = match page.width() {
@@ -63,25 +60,6 @@ fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> Strin
     )
 }
 
-/// Returns whether the record describes an action by the cluster itself rather than by a caller.
-fn has_no_caller(record: &AuditRecord) -> bool {
-    matches!(
-        record.call.as_str(),
-        "audit"
-            | "canary"
-            | "rotation"
-            | "purge"
-            | "certificate issued"
-            | "certificate revoked"
-            | "workload CA"
-    )
-}
-
-/// Returns whether the caller was remote, in which case its UID and PID are unknown.
-fn is_remote(record: &AuditRecord) -> bool {
-    !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
-}
-
 fn plain(record: &AuditRecord) -> String {
     let [uid, pid] = match (record.uid, record.pid) {
         _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
@@ -99,95 +77,6 @@ fn plain(record: &AuditRecord) -> String {
     let (time, call) =
         (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));
     in_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
-}
-
-fn notes(record: &AuditRecord) -> Vec<String> {
-    let mut notes = Vec::new();
-    notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
-    if let Some(open) = &record.open {
-        let is_several = open.task.bytes().all(|byte| byte == b'0');
-        let task = if is_several {
-            "several tasks".to_owned()
-        } else {
-            format!("task {}", short(&open.task))
-        };
-        let by = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
-        notes.extend([format!("{by}on {}", host(record)), open.program.clone(), open.gap.clone()]);
-    }
-    let client = format!("{} {}", record.client_serial, record.client);
-    // Put caller-controlled text last, so that it cannot spoof another column.
-    let labelled = [
-        ("", record.detail.as_str()),
-        ("binding: ", &record.binding),
-        ("from ", &record.address),
-        ("by ", &record.login),
-        ("by certificate ", client.trim()),
-        ("note: ", &record.note),
-    ];
-    notes.extend(
-        labelled
-            .iter()
-            .filter(|(_, text)| !text.is_empty())
-            .map(|(label, text)| format!("{label}{text}")),
-    );
-    notes.retain(|note| !note.is_empty());
-    notes
-}
-
-fn short(id: &str) -> String {
-    id.chars().take(SHORT_ID).collect()
-}
-
-pub(super) fn host(record: &AuditRecord) -> String {
-    match record.hostname.as_str() {
-        "" if record.source == "self" => "this node".to_owned(),
-        "" => short(if record.open.is_some() { &record.source } else { &record.node }),
-        name => name.to_owned(),
-    }
-}
-
-/// Formats the caller. Root has no identity, so it is identified by the manager that it called.
-pub(super) fn who(record: &AuditRecord) -> String {
-    let reader = record.open.as_ref().map(|open| &open.reader).filter(|reader| !reader.is_empty());
-    match (reader, record.login_user.as_str()) {
-        (Some(reader), _) => reader.clone(),
-        (None, "") => identity(record),
-        (None, user) if record.identity.is_empty() && record.uid != 0 => {
-            format!("{user}@{}", host(record))
-        }
-        (None, user) => format!("{} ({user})", identity(record)),
-    }
-}
-
-fn identity(record: &AuditRecord) -> String {
-    let is_root =
-        record.uid == 0 && !is_remote(record) && !has_no_caller(record) && record.open.is_none();
-    match (record.identity.as_str(), service(record)) {
-        (_, Some(service)) if service.name.is_empty() => format!("service/{}", short(&service.id)),
-        (_, Some(service)) => format!("service/{}", service.name),
-        ("", None) if is_root && record.node.is_empty() => "root".to_owned(),
-        ("", None) if is_root => format!("root@{}", host(record)),
-        ("", None) => "-".to_owned(),
-        (identity, None) => identity.to_owned(),
-    }
-}
-
-fn service(record: &AuditRecord) -> Option<&AuditObject> {
-    record.open.as_ref()?.service.as_ref()
-}
-
-fn objects(record: &AuditRecord) -> String {
-    let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
-    let named = |one: &AuditObject| {
-        let name = if one.name.is_empty() { &one.id } else { &one.name };
-        if one.version == 0 { name.clone() } else { format!("{name}@{}", one.version) }
-    };
-    let shown: Vec<String> = shown.map(named).collect();
-    match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
-        (Some(open), _) => format!("{}@{}", shown.join(","), open.version),
-        (None, 0) => shown.join(","),
-        (None, more) => format!("{} and {more} more", shown.join(",")),
-    }
 }
 
 pub(super) fn fields(record: &AuditRecord) -> Value {
@@ -235,6 +124,9 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use coffer_console::wording::audit::REMOTE_UID;
+    use coffer_proto::v1::AuditObject;
+
     use super::*;
 
     fn object(id: &str, name: &str) -> AuditObject {

@@ -1,0 +1,4 @@
+//! Text that the console and the command line share.
+
+pub mod access;
+pub mod audit;

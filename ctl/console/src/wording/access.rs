@@ -1,0 +1,76 @@
+//! Descriptions of identities and permissions.
+
+use coffer_core::time::Timestamp;
+use coffer_proto::v1::{AccessRequest, Effect, RightHolder, Sample, Subject};
+
+/// Returns an identity's status. The status is empty for a group, and for an identity whose details
+/// the manager withheld because the caller may not see all access rules.
+pub fn status(subject: &Subject, now_ns: i64) -> String {
+    let word = match subject {
+        Subject { is_group: true, .. } => "",
+        Subject { is_suspended: true, .. } => "suspended",
+        Subject { until, .. } if (1..=now_ns).contains(until) => "expired",
+        Subject { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
+            "invited"
+        }
+        Subject { id, .. } if id.is_empty() => "",
+        Subject { logins, tokens, .. } if logins.is_empty() && tokens.is_empty() => "no login",
+        Subject { until: 0, .. } => "active",
+        Subject { until, .. } => {
+            let until = Timestamp::from_nanos(until.unsigned_abs());
+            return format!("until {}", until.to_second());
+        }
+    };
+    word.to_owned()
+}
+
+/// Describes how an identity came to have a permission.
+pub fn via(holder: &RightHolder) -> String {
+    let by = match &holder.binding {
+        Some(binding) if binding.subject != holder.subject => format!("group {}", binding.subject),
+        _ => "own binding".to_owned(),
+    };
+    if holder.by_use { format!("{by}, through a service that it deploys") } else { by }
+}
+
+/// Lists the permissions that an approval would add.
+pub fn additions(request: &AccessRequest) -> Vec<String> {
+    if request.effects.is_empty() {
+        return vec!["nothing beyond what existing bindings already grant".to_owned()];
+    }
+    let lines = request.effects.iter().map(|effect| {
+        let longer = if effect.from.is_some() { ", with a later expiry" } else { "" };
+        format!("{}{longer}{}", right(effect), objects(effect))
+    });
+    lines.collect()
+}
+
+/// Formats a permission, such as `see, read on secret/shop-* except shop-db`.
+pub fn right(effect: &Effect) -> String {
+    let Effect { verbs, kind, names, except, .. } = effect;
+    let slash = if names.is_empty() { "" } else { "/" };
+    let except =
+        if except.is_empty() { String::new() } else { format!(" except {}", except.join(", ")) };
+    format!("{} on {kind}{slash}{names}{except}", verbs.join(", "))
+}
+
+/// Formats the matching objects as ` (today: shop-db, shop-key)`, if the manager included them.
+pub fn objects(effect: &Effect) -> String {
+    effect
+        .objects
+        .as_ref()
+        .map(|objects| format!(" (today: {})", listed(objects)))
+        .unwrap_or_default()
+}
+
+pub fn listed(sample: &Sample) -> String {
+    let first = sample.first.join(", ");
+    let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
+    match (sample.count, more, sample.is_truncated) {
+        (0, _, false) => "none".to_owned(),
+        (0, _, true) => "not counted".to_owned(),
+        (_, 0, false) => first,
+        (_, more, false) => format!("{first} and {more} more"),
+        (_, more, true) => format!("{first} and over {more} more"),
+    }
+}

@@ -1,0 +1,129 @@
+//! Descriptions of audit records.
+
+use coffer_proto::v1::{AuditObject, AuditRecord};
+use tonic::Code;
+
+const SHORT_ID: usize = 12;
+/// The maximum number of objects shown in one audit row. A single batch call can affect thousands.
+const AUDIT_OBJECTS_SHOWN: usize = 3;
+/// The UID that managers record for remote callers.
+pub const REMOTE_UID: u32 = u32::MAX - 1;
+
+/// Returns whether the record describes an action by the cluster itself rather than by a caller.
+pub fn has_no_caller(record: &AuditRecord) -> bool {
+    matches!(
+        record.call.as_str(),
+        "audit"
+            | "canary"
+            | "rotation"
+            | "purge"
+            | "certificate issued"
+            | "certificate revoked"
+            | "workload CA"
+    )
+}
+
+/// Returns whether the caller was remote, in which case its UID and PID are unknown.
+pub fn is_remote(record: &AuditRecord) -> bool {
+    !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
+}
+
+pub fn notes(record: &AuditRecord) -> Vec<String> {
+    let mut notes = Vec::new();
+    notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
+    if let Some(open) = &record.open {
+        let is_several = open.task.bytes().all(|byte| byte == b'0');
+        let task = if is_several {
+            "several tasks".to_owned()
+        } else {
+            format!("task {}", short(&open.task))
+        };
+        let by = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
+        notes.extend([format!("{by}on {}", host(record)), open.program.clone(), open.gap.clone()]);
+    }
+    let client = format!("{} {}", record.client_serial, record.client);
+    // Put caller-controlled text last, so that it cannot spoof another column.
+    let labelled = [
+        ("", record.detail.as_str()),
+        ("binding: ", &record.binding),
+        ("from ", &record.address),
+        ("by ", &record.login),
+        ("by certificate ", client.trim()),
+        ("note: ", &record.note),
+    ];
+    notes.extend(
+        labelled
+            .iter()
+            .filter(|(_, text)| !text.is_empty())
+            .map(|(label, text)| format!("{label}{text}")),
+    );
+    notes.retain(|note| !note.is_empty());
+    notes
+}
+
+fn short(id: &str) -> String {
+    id.chars().take(SHORT_ID).collect()
+}
+
+pub fn host(record: &AuditRecord) -> String {
+    match record.hostname.as_str() {
+        "" if record.source == "self" => "this node".to_owned(),
+        "" => short(if record.open.is_some() { &record.source } else { &record.node }),
+        name => name.to_owned(),
+    }
+}
+
+/// Formats the caller. Root has no identity, so it is identified by the manager that it called.
+pub fn who(record: &AuditRecord) -> String {
+    let reader = record.open.as_ref().map(|open| &open.reader).filter(|reader| !reader.is_empty());
+    match (reader, record.login_user.as_str()) {
+        (Some(reader), _) => reader.clone(),
+        (None, "") => identity(record),
+        (None, user) if record.identity.is_empty() && record.uid != 0 => {
+            format!("{user}@{}", host(record))
+        }
+        (None, user) => format!("{} ({user})", identity(record)),
+    }
+}
+
+fn identity(record: &AuditRecord) -> String {
+    let is_root =
+        record.uid == 0 && !is_remote(record) && !has_no_caller(record) && record.open.is_none();
+    match (record.identity.as_str(), service(record)) {
+        (_, Some(service)) if service.name.is_empty() => format!("service/{}", short(&service.id)),
+        (_, Some(service)) => format!("service/{}", service.name),
+        ("", None) if is_root && record.node.is_empty() => "root".to_owned(),
+        ("", None) if is_root => format!("root@{}", host(record)),
+        ("", None) => "-".to_owned(),
+        (identity, None) => identity.to_owned(),
+    }
+}
+
+pub fn service(record: &AuditRecord) -> Option<&AuditObject> {
+    record.open.as_ref()?.service.as_ref()
+}
+
+pub fn objects(record: &AuditRecord) -> String {
+    let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
+    let named = |one: &AuditObject| {
+        let name = if one.name.is_empty() { &one.id } else { &one.name };
+        if one.version == 0 { name.clone() } else { format!("{name}@{}", one.version) }
+    };
+    let shown: Vec<String> = shown.map(named).collect();
+    match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
+        (Some(open), _) => format!("{}@{}", shown.join(","), open.version),
+        (None, 0) => shown.join(","),
+        (None, more) => format!("{} and {more} more", shown.join(",")),
+    }
+}
+
+/// Returns a record's outcome, such as `OK` or `NotFound`.
+pub fn outcome(record: &AuditRecord) -> String {
+    match Code::from_i32(record.outcome.cast_signed()) {
+        Code::Ok if record.open.as_ref().is_some_and(|open| !open.gap.is_empty()) => {
+            "Gap".to_owned()
+        }
+        Code::Ok => "OK".to_owned(),
+        code => format!("{code:?}"),
+    }
+}
