@@ -1,7 +1,75 @@
-use axum::Router;
+//! Identities, groups and their bindings, below the requests that wait for a decision.
 
-use crate::cluster::Cluster;
+mod requests;
+mod who;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{get, post};
+use coffer_proto::v1;
+use coffer_proto::v1::access_client::AccessClient;
+use futures_util::future::join3;
+use serde::Deserialize;
+
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::page::{Page, Section};
+use crate::show::{Badge, Moment, Tone};
+use crate::wording;
+use requests::RequestList;
+pub(super) use who::Readers;
+
+const PAGE_SIZE: u32 = 100;
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
+        .route("/access", get(subjects))
+        .route("/requests", get(requests::list))
+        .route("/request", get(requests::review))
+        .route("/approve", post(requests::approve))
+        .route("/deny", post(requests::deny))
+        .route("/who", get(who::search))
+}
+
+#[derive(Deserialize)]
+struct Position {
+    #[serde(default)]
+    after: String,
+}
+
+#[derive(Template)]
+#[template(path = "access/subjects.html")]
+struct SubjectsPage {
+    now: i64,
+    requests: Result<RequestList, ConsoleError>,
+    subjects: Result<v1::ListAccessResponse, ConsoleError>,
+    caller: v1::WhoAmIResponse,
+}
+
+impl SubjectsPage {
+    fn status(&self, subject: &v1::Subject) -> Badge {
+        let status = wording::access::status(subject, self.now);
+        match status.as_str() {
+            "" => Tone::Plain.badge(if subject.is_group { "group" } else { "identity" }),
+            "suspended" | "expired" => Tone::Bad.badge(status),
+            "invited" | "no login" => Tone::Info.badge(status),
+            _ => Tone::Good.badge("active"),
+        }
+    }
+}
+
+async fn subjects(
+    State(cluster): State<Cluster>,
+    Query(Position { after }): Query<Position>,
+) -> Result<Page, ConsoleError> {
+    let (requests, subjects, caller) = join3(
+        RequestList::load(&cluster, String::new()),
+        call!(cluster, AccessClient::list(v1::ListAccessRequest { limit: PAGE_SIZE, after })),
+        call!(cluster, AccessClient::who_am_i(v1::WhoAmIRequest {})),
+    )
+    .await;
+    let page = SubjectsPage { now: cluster.now(), requests, subjects, caller: caller? };
+    Ok(Page::new(Section::Access, "Access", &page))
 }
