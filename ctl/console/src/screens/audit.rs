@@ -1,7 +1,142 @@
-use axum::Router;
+//! The audit log, newest first, and the history of one secret or config.
 
-use crate::cluster::Cluster;
+mod filters;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::get;
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_answer::Answer;
+use coffer_proto::v1::audit_client::AuditClient;
+use tonic::{Response, Status};
+
+use crate::cluster::{Channel, Cluster};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::page::{Page, Section};
+use crate::show::{Moment, url};
+use crate::wording::audit as wording;
+use filters::{Filters, LOGS};
+
+const PAGE_SIZE: u16 = 50;
+const HISTORY_SIZE: u16 = 5;
+/// A manager that hangs delays every query, but must not hold up a secret's page for long.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Every node can add a notice.
+const NOTICES_SHOWN: usize = 5;
 
 pub(super) fn routes() -> Router<Cluster> {
-    Router::new()
+    Router::new().route("/audit", get(search))
+}
+
+#[derive(Default)]
+struct Records {
+    /// Newest first.
+    rows: Vec<v1::AuditRecord>,
+    /// The reasons why records may be missing.
+    notices: Vec<String>,
+    /// The address of the next page.
+    older: Option<String>,
+}
+
+impl Records {
+    async fn load(cluster: &Cluster, filters: &Filters, size: u16) -> Result<Self, ConsoleError> {
+        let mut query = filters.parse_query(cluster.now())?;
+        // With `since`, the manager would return the oldest records instead of the newest.
+        let since = query.since.take().unwrap_or(0);
+        query.limit = u32::from(size) + u32::from(filters.skip) + 1;
+        let mut found = Box::pin(cluster.call(|channel| Self::receive(channel, query))).await?;
+        found.rows.retain(|record| record.at >= since);
+        found.older = filters.cut_page(&mut found.rows, size.into());
+        if let more @ 1.. = found.notices.len().saturating_sub(NOTICES_SHOWN) {
+            found.notices.truncate(NOTICES_SHOWN);
+            found.notices.push(format!("and {more} more; to see them all, run coffer audit"));
+        }
+        Ok(found)
+    }
+
+    async fn receive(channel: Channel, query: v1::AuditQuery) -> Result<Response<Self>, Status> {
+        let mut stream = AuditClient::new(channel).query(query).await?.into_inner();
+        let mut found = Self::default();
+        while let Some(message) = stream.message().await? {
+            match message.answer {
+                Some(Answer::Record(record)) => found.rows.push(record),
+                Some(Answer::Missing(text) | Answer::Notice(text)) => found.notices.push(text),
+                Some(Answer::Cursor(_)) | None => {}
+            }
+        }
+        found.rows.reverse();
+        found.rows.sort_by_key(|record| Reverse(record.at));
+        Ok(Response::new(found))
+    }
+}
+
+#[derive(Template)]
+#[template(path = "audit/search.html")]
+struct AuditPage {
+    form: Filters,
+    found: Result<Records, ConsoleError>,
+}
+
+async fn search(
+    State(cluster): State<Cluster>,
+    Query(form): Query<Filters>,
+) -> Result<Page, ConsoleError> {
+    let found = match Records::load(&cluster, &form, PAGE_SIZE).await {
+        Err(error) if error.is_forbidden() => return Err(error),
+        found => found,
+    };
+    let status = found.as_ref().err().map(|error| error.status).unwrap_or_default();
+    Ok(Page::new(Section::Audit, "Audit", &AuditPage { form, found }).with_status(status))
+}
+
+/// A card of the latest changes and reads of one secret or config.
+#[derive(Template)]
+#[template(path = "audit/history.html")]
+pub(crate) struct History {
+    now: i64,
+    link: String,
+    found: Result<Records, ConsoleError>,
+}
+
+impl HtmlSafe for History {}
+
+impl History {
+    pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
+        let found = tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
+        let late = "A manager is slow to respond. Open the audit log to wait for it.";
+        let found = found.unwrap_or_else(|_| Err(Status::deadline_exceeded(late).into()));
+        Self { now: cluster.now(), link: url("audit", &[("object", name)]), found }
+    }
+
+    /// Queries the two logs separately, so that frequent reads cannot hide the last change.
+    async fn latest(cluster: &Cluster, kind: &str, name: &str) -> Result<Records, ConsoleError> {
+        let [changes, reads] = ["changes", "reads"].map(|log| async move {
+            let filters = Filters { object: name.into(), log: log.into(), ..Filters::default() };
+            let mut found = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
+            // Objects of other kinds may have the same name.
+            found.rows.retain_mut(|record| {
+                record.objects.retain(|it| it.kind == kind && it.name.eq_ignore_ascii_case(name));
+                !record.objects.is_empty()
+            });
+            found.rows.truncate(HISTORY_SIZE.into());
+            Ok::<_, ConsoleError>(found)
+        });
+        let (mut changes, mut found) = futures_util::future::try_join(changes, reads).await?;
+        found.rows.append(&mut changes.rows);
+        found.rows.sort_by_key(|record| Reverse(record.at));
+        changes.notices.retain(|notice| !found.notices.contains(notice));
+        found.notices.append(&mut changes.notices);
+        Ok(found)
+    }
+}
+
+fn time(record: &v1::AuditRecord) -> String {
+    Timestamp::from_nanos(record.at.unsigned_abs()).to_second().replace('T', " ").replace('Z', "")
 }

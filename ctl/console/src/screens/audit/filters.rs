@@ -1,0 +1,128 @@
+//! The filters of `coffer audit` and the position of a page, as they appear in an address.
+
+use coffer_core::time::{Timestamp, parse_lifetime};
+use coffer_proto::v1;
+use serde::Deserialize;
+
+use crate::error::ConsoleError;
+use crate::show::{NS_PER_SEC, url};
+
+/// The choices of logs, with their labels.
+pub(super) const LOGS: [(&str, &str); 6] = [
+    ("", "Changes and reads"),
+    ("changes", "Changes"),
+    ("reads", "Reads and logins"),
+    ("calls", "Other calls"),
+    ("opens", "Files opened by tasks"),
+    ("changes,reads,calls,opens", "Everything"),
+];
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Filters {
+    pub(super) who: String,
+    pub(super) object: String,
+    pub(super) call: String,
+    pub(super) log: String,
+    pub(super) since: String,
+    pub(super) until: String,
+    pub(super) node: String,
+    pub(super) refused: String,
+    /// The time of the last record on the previous page.
+    pub(super) before: Option<i64>,
+    /// The number of records with exactly that time that earlier pages showed.
+    pub(super) skip: u16,
+}
+
+impl Filters {
+    pub(super) fn parse_query(&self, now: i64) -> Result<v1::AuditQuery, ConsoleError> {
+        let (since, until) = (parse_time(&self.since, now)?, parse_time(&self.until, now)?);
+        if since.zip(until).is_some_and(|(since, until)| until < since) {
+            return Err(ConsoleError::invalid("Until is before Since, so no record can match."));
+        }
+        let refused = !self.refused.is_empty();
+        // The console's own calls would fill the first page, so other calls are searched only if a
+        // filter may need them.
+        let logs = match self.log.as_str() {
+            "" if refused || !self.call.is_empty() => "changes,reads,calls",
+            "" => "changes,reads",
+            logs => logs,
+        };
+        Ok(v1::AuditQuery {
+            logs: split(logs),
+            since,
+            until: self.before.or(until),
+            who: split(&self.who),
+            // A path may contain commas.
+            objects: Vec::from_iter((!self.object.is_empty()).then(|| self.object.clone())),
+            calls: split(&self.call),
+            refused,
+            node: self.node.trim().to_owned(),
+            ..v1::AuditQuery::default()
+        })
+    }
+
+    /// Reduces records, newest first, to this page. Returns the address of the next one.
+    pub(super) fn cut_page(&self, rows: &mut Vec<v1::AuditRecord>, size: usize) -> Option<String> {
+        let end = size + usize::from(self.skip);
+        let has_more = rows.len() > end;
+        rows.truncate(end);
+        let before = rows.last()?.at;
+        let ties = rows.iter().filter(|record| record.at == before).count();
+        rows.drain(..rows.len().min(self.skip.into()));
+        has_more.then(|| self.address(&before.to_string(), &ties.to_string()))
+    }
+
+    pub(super) fn address(&self, before: &str, skip: &str) -> String {
+        let parameters = [
+            ("who", self.who.as_str()),
+            ("object", &self.object),
+            ("call", &self.call),
+            ("log", &self.log),
+            ("since", &self.since),
+            ("until", &self.until),
+            ("node", &self.node),
+            ("refused", &self.refused),
+            ("before", before),
+            ("skip", skip),
+        ];
+        url("audit", &parameters)
+    }
+}
+
+fn split(list: &str) -> Vec<String> {
+    list.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
+}
+
+fn parse_time(text: &str, now: i64) -> Result<Option<i64>, ConsoleError> {
+    let text = text.trim().replace(' ', "T");
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let ago = |secs| now.checked_sub(i64::try_from(secs).ok()?.checked_mul(NS_PER_SEC)?);
+    let exact = || i64::try_from(Timestamp::parse(&text)?.nanos()).ok();
+    parse_lifetime(&text).and_then(ago).or_else(exact).map(Some).ok_or_else(|| {
+        ConsoleError::invalid("Enter a time such as 30m, 7d, 2026-01-02 or 2026-01-02T15:04:05Z.")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paging_shows_simultaneous_records_exactly_once() {
+        let record = |(at, number)| v1::AuditRecord { number, at, ..v1::AuditRecord::default() };
+        let all: Vec<_> = [9, 5, 5, 5, 5, 2, 1].into_iter().zip(0..).map(record).collect();
+        let (mut next, mut shown) = (Some("audit?".to_owned()), Vec::new());
+        while let Some(address) = next {
+            let filters: Filters =
+                serde_urlencoded::from_str(address.trim_start_matches("audit?")).unwrap();
+            let mut rows = all.clone();
+            rows.retain(|one| filters.before.is_none_or(|before| one.at <= before));
+            next = filters.cut_page(&mut rows, 2);
+            shown.append(&mut rows);
+        }
+        assert!(shown == all);
+    }
+}
