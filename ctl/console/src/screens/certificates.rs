@@ -1,7 +1,172 @@
-use axum::Router;
+//! Certificates of every kind, on one timeline by expiry.
 
-use crate::cluster::Cluster;
+use askama::Template;
+use axum::Router;
+use axum::extract::State;
+use axum::routing::get;
+use coffer_core::time::Timestamp;
+use coffer_core::words::quoted;
+use coffer_proto::v1;
+use coffer_proto::v1::certificates_client::CertificatesClient;
+use serde::Deserialize;
+
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::page::{Page, Section};
+use crate::show::{Moment, NS_PER_SEC, Tone, count, duration, number, url};
+
+const TABS: [(&str, &str); 8] = [
+    ("", "All"),
+    ("attention", "Need attention"),
+    ("stored", "Stored"),
+    ("issued", "Issued"),
+    ("service", "Services"),
+    ("acme", "ACME"),
+    ("node", "Nodes"),
+    ("authority", "Authorities"),
+];
 
 pub(super) fn routes() -> Router<Cluster> {
-    Router::new()
+    Router::new().route("/certificates", get(timeline))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Selection {
+    show: String,
+    offset: u64,
+}
+
+#[derive(Template)]
+#[template(path = "certificates.html")]
+struct TimelinePage {
+    selection: Selection,
+    timeline: v1::TimelineResponse,
+    rows: Vec<CertificateRow>,
+}
+
+impl TimelinePage {
+    /// Returns the address, title and count of each tab that is not empty, and whether it is open.
+    fn tabs(&self) -> impl Iterator<Item = (String, &str, String, bool)> {
+        TABS.into_iter().filter_map(|(show, title)| {
+            let (total, is_open) = (*self.timeline.counts.get(show)?, show == self.selection.show);
+            let link = url("certificates", &[("show", show)]);
+            (total > 0 || is_open).then(|| (link, title, number(total), is_open))
+        })
+    }
+
+    fn periods(&self) -> impl Iterator<Item = (&str, &[CertificateRow])> {
+        let groups = self.rows.chunk_by(|one, next| one.period == next.period);
+        groups.filter_map(|rows| Some((rows.first()?.period, rows)))
+    }
+}
+
+struct CertificateRow {
+    name: String,
+    link: Option<String>,
+    source: String,
+    period: &'static str,
+    expiry: Moment,
+    date: String,
+    lifetime: String,
+    percent_left: u64,
+    tone: Tone,
+    status: &'static str,
+    /// The command to start with, if the certificate needs attention.
+    fix: Option<String>,
+}
+
+impl CertificateRow {
+    fn new(entry: &v1::TimelineEntry, now: i64) -> Self {
+        let left_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
+        let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);
+        let expiry = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
+        let (tone, status) = match (entry.needs_attention, entry.is_automatic) {
+            _ if left_secs == 0 => (Tone::Bad, "Expired"),
+            (true, true) => (Tone::Warn, "Check renewal"),
+            (true, false) => (Tone::Warn, "Renew soon"),
+            (false, true) => (Tone::Good, "Renews itself"),
+            (false, false) => (Tone::Info, "Manual renewal"),
+        };
+        let folded = format!("{} certificate", entry.kind.replace("acme", "ACME"));
+        let exact = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
+        Self {
+            name: if entry.name.is_empty() {
+                count(entry.count, &folded)
+            } else {
+                entry.name.clone()
+            },
+            link: link(entry),
+            source: source(entry),
+            period: match left_secs.div_ceil(86_400) {
+                0 => "Expired",
+                1..=7 => "Within a week",
+                8..=30 => "Within 30 days",
+                31..=366 => "Within a year",
+                _ => "Later",
+            },
+            expiry: Moment::new(now, expiry),
+            date: exact.split('T').next().unwrap_or_default().to_owned(),
+            lifetime: duration(lifetime_secs),
+            percent_left: left_secs.saturating_mul(100).div_ceil(lifetime_secs).min(100),
+            tone,
+            status,
+            fix: entry.needs_attention.then(|| fix(entry)),
+        }
+    }
+}
+
+async fn timeline(
+    State(cluster): State<Cluster>,
+    Query(selection): Query<Selection>,
+) -> Result<Page, ConsoleError> {
+    let request = v1::TimelineRequest { show: selection.show.clone(), offset: selection.offset };
+    let timeline = call!(cluster, CertificatesClient::timeline(request)).await?;
+    let rows = timeline.entries.iter().map(|one| CertificateRow::new(one, cluster.now())).collect();
+    let page = TimelinePage { selection, timeline, rows };
+    Ok(Page::new(Section::Certificates, "Certificates", &page))
+}
+
+/// Returns the kind and name of an entry's holder.
+fn holder(entry: &v1::TimelineEntry) -> (&str, &str) {
+    entry.holder.split_once(' ').unwrap_or((&entry.holder, ""))
+}
+
+fn link(entry: &v1::TimelineEntry) -> Option<String> {
+    match holder(entry) {
+        ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
+        (page @ ("secret" | "config" | "service" | "volume"), name) => {
+            Some(url(page, &[("name", name)]))
+        }
+        _ => None,
+    }
+}
+
+fn source(entry: &v1::TimelineEntry) -> String {
+    match holder(entry) {
+        ("", _) => "The first to expire".to_owned(),
+        (kind @ ("secret" | "config"), _) => format!("Stored in a {kind}"),
+        ("node", _) => "Node".to_owned(),
+        ("cluster", _) => "Authority for nodes".to_owned(),
+        ("API", _) => "Authority for logins".to_owned(),
+        ("workloads", _) => "Authority for workloads".to_owned(),
+        ("acme", key) => format!("Ordered with ACME key {key}"),
+        _ if entry.count > 1 => format!("First of {} in {}", number(entry.count), entry.holder),
+        _ => format!("Issued to {}", entry.holder),
+    }
+}
+
+fn fix(entry: &v1::TimelineEntry) -> String {
+    match holder(entry) {
+        (kind @ ("secret" | "config"), name) => {
+            format!("coffer {kind} rotate {} FILE", quoted(name))
+        }
+        ("service" | "volume", name) => format!("coffer cert ps {}", quoted(name)),
+        ("node", id) => format!("coffer node renew {}", quoted(id)),
+        ("cluster", _) => "coffer swarm ca --rotate".to_owned(),
+        ("API", _) => "coffer access login-line --rotate".to_owned(),
+        ("workloads", _) => "coffer cert ca".to_owned(),
+        _ => format!("coffer cert ls --filter name={}", quoted(&entry.name)),
+    }
 }
