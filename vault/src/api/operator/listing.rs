@@ -134,6 +134,8 @@ impl Listing<'_> {
         let (current, now) = (object.current_version(), self.manager.now());
         value.is_unreadable = current.is_none_or(|one| !self.state.is_readable(object, one, now));
         value.current_created_at = current.map_or(0, |one| convert::nanos(one.created_at));
+        value.certificate_expires_at =
+            self.manager.meters().stored_certificates.expires_at(self.class, object);
         if self.request.is_brief {
             value.holders = Vec::new();
         } else if self.class == Class::Config {

@@ -218,6 +218,7 @@ pub(in crate::api) async fn inspect_secret(
     let object = rights.find_value(&view.state, class, reference).or_status()?;
     let mut value = convert::value_with_versions(&view.state, &rights, class, object);
     holders::describe(&view.state, &rights, object, &mut value);
+    value.certificate_expires_at = manager.meters().stored_certificates.expires_at(class, object);
     if class == Class::Config {
         value.data = convert::data(&manager, &rights, object)?;
     }
