@@ -53,7 +53,8 @@ macro_rules! call {
     ($cluster:expr, $client:ident::$method:ident($request:expr)) => {{
         let request = $request;
         Box::pin(
-            $cluster.call(|channel| async move { $client::new(channel).$method(request).await }),
+            $cluster
+                .call(move |channel| async move { $client::new(channel).$method(request).await }),
         )
     }};
 }

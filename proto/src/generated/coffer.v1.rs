@@ -3318,6 +3318,62 @@ pub struct Certificate {
     #[prost(bytes = "vec", tag = "10")]
     pub chain: ::prost::alloc::vec::Vec<u8>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineRequest {
+    /// A kind of entry, "attention" for the entries that need it, or empty for an overview.
+    #[prost(string, tag = "1")]
+    pub show: ::prost::alloc::string::String,
+    /// The `next` value from the previous page.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TimelineResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<TimelineEntry>,
+    /// 0 on the last page.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+    /// The number of certificates for each value of `show`.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub counts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Whether there are more ACME or issued certificates than can be listed.
+    #[prost(bool, tag = "4")]
+    pub is_truncated: bool,
+    /// The kinds of object that the caller may not see at all: "cluster", "node" or "cert".
+    #[prost(string, repeated, tag = "5")]
+    pub forbidden: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One certificate, or the first to expire of `count` certificates.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineEntry {
+    /// "authority", "node", "service", "acme", "issued" or "stored".
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Empty if the overview has folded all healthy certificates of this kind into one entry.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// For example "secret web-tls", "volume web", "node ID" or "user alice". For an authority, it is
+    /// "cluster", "API" or "workloads".
+    #[prost(string, tag = "3")]
+    pub holder: ::prost::alloc::string::String,
+    /// Seconds since the Unix epoch.
+    #[prost(uint64, tag = "4")]
+    pub start_secs: u64,
+    #[prost(uint64, tag = "5")]
+    pub expiry_secs: u64,
+    /// Whether the certificate is renewed without a person.
+    #[prost(bool, tag = "6")]
+    pub is_automatic: bool,
+    /// Whether it expires soon, or its renewal is failing.
+    #[prost(bool, tag = "7")]
+    pub needs_attention: bool,
+    #[prost(uint64, tag = "8")]
+    pub count: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyCertificateLogRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3644,6 +3700,10 @@ pub struct Value {
     pub current_created_at: i64,
     #[prost(message, optional, tag = "330")]
     pub expiry: ::core::option::Option<Expiry>,
+    /// When the certificate in the current version expires, or 0 if it has none. A manager finds
+    /// certificates within about 10 seconds of a change.
+    #[prost(int64, tag = "400")]
+    pub certificate_expires_at: i64,
     /// Oldest first. Set only when a single object is requested.
     #[prost(message, repeated, tag = "7")]
     pub versions: ::prost::alloc::vec::Vec<Version>,
@@ -6851,6 +6911,31 @@ pub mod certificates_client {
                 .insert(GrpcMethod::new("coffer.v1.Certificates", "Crl"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns one page of the certificates of every kind that the caller may see, ordered by expiry.
+        pub async fn timeline(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TimelineRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TimelineResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Certificates/Timeline",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Certificates", "Timeline"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6887,6 +6972,14 @@ pub mod certificates_server {
             &self,
             request: tonic::Request<super::CrlRequest>,
         ) -> impl Future<Output = std::result::Result<tonic::Response<super::CrlResponse>, tonic::Status>> + Send;
+        /// Returns one page of the certificates of every kind that the caller may see, ordered by expiry.
+        fn timeline(
+            &self,
+            request: tonic::Request<super::TimelineRequest>,
+        ) -> impl Future<Output = std::result::Result<
+            tonic::Response<super::TimelineResponse>,
+            tonic::Status,
+        >> + Send;
     }
     /// The certificates that the root CA has issued and revoked.
     #[derive(Debug)]
@@ -7083,6 +7176,51 @@ pub mod certificates_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CrlSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Certificates/Timeline" => {
+                    #[allow(non_camel_case_types)]
+                    struct TimelineSvc<T: Certificates>(pub Arc<T>);
+                    impl<
+                        T: Certificates,
+                    > tonic::server::UnaryService<super::TimelineRequest>
+                    for TimelineSvc<T> {
+                        type Response = super::TimelineResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TimelineRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Certificates>::timeline(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TimelineSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
