@@ -136,9 +136,8 @@ fn holder(entry: &v1::TimelineEntry) -> (&str, &str) {
 fn link(entry: &v1::TimelineEntry) -> Option<String> {
     match holder(entry) {
         ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
-        (page @ ("secret" | "config" | "service" | "volume"), name) => {
-            Some(url(page, &[("name", name)]))
-        }
+        ("service" | "volume", name) => Some(url("service", &[("name", name)])),
+        (page @ ("secret" | "config"), name) => Some(url(page, &[("name", name)])),
         _ => None,
     }
 }

@@ -44,6 +44,7 @@ fn timeline_orders_visible_certificates_by_expiry() {
     assert_shows(&console, "certificates?show=service", &["service bank-b", "Renews itself"]);
     assert!(!assert_shows(&console, "certificates?show=attention", &["bank-tls"]).contains("shop"));
     assert!(!assert_shows(&console, "certificates?offset=1", &["shop-tls"]).contains("bank-tls"));
+    assert!(console.get("secret?name=shop-tls").body.contains("2200-01-02"));
     assert_eq!(console.get("certificates?show=other").status, 400);
 
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");

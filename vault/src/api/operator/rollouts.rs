@@ -45,9 +45,12 @@ async fn watch(
     let reader = Reader::of(daemon, &request)?;
     let reference = request.into_inner().reference;
     let found = rights.find_value(&view.state, class, &reference).or_status()?;
-    let changes = reader.watch_every(PAUSE, class.into(), move |_, view, rights| {
+    let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
         let object = rights.find_value(&view.state, class, &reference).or_status()?;
-        Ok(rollout(&view.state, rights, class, object))
+        let mut message = rollout(&view.state, rights, class, object);
+        message.value.get_or_insert_default().certificate_expires_at =
+            manager.meters().stored_certificates.expires_at(class, object);
+        Ok(message)
     });
     Ok(convert::response_for_named_object(changes, found.id, found.name.as_str()))
 }
