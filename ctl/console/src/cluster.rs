@@ -30,6 +30,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub(crate) fn new(environment: Arc<dyn Environment>) -> Self {
+        Self { environment }
+    }
+
     /// Makes one call with a time limit.
     pub(crate) async fn call<T, F>(
         &self,
