@@ -7,6 +7,7 @@ mod backup;
 mod ca;
 pub(crate) mod cert;
 pub(crate) mod cert_grant;
+pub(crate) mod console;
 mod container;
 mod container_values;
 mod duration;
@@ -166,6 +167,8 @@ pub(crate) enum Command {
         after_help = "Checks the kernel, FUSE, resource limits, swap, clock, disk, port and file permissions. No daemon is required; if one is running, its cluster's health is shown too. Some checks require root.\nExits with 1 if a check fails, and with 0 otherwise.\n\nExample:\n  coffer doctor"
     )]
     Doctor(DoctorArgs),
+    /// Open the web console
+    Console(console::ConsoleArgs),
     /// Try Coffer on a temporary single-node cluster
     Dev(DevArgs),
     /// Print the completion script for a shell

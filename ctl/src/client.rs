@@ -9,6 +9,7 @@ mod acme;
 pub(crate) mod audit;
 mod backup;
 mod certificates;
+pub(crate) mod console;
 mod history;
 mod login;
 mod nodes;
@@ -169,23 +170,9 @@ impl Client {
     }
 
     async fn from_stream(host: &Host, stream: Box<dyn Stream>) -> Result<Self, CallError> {
-        let mut first = Some(stream);
-        // Never reconnect, since that would hide why the first connection failed.
-        let connector = tower::service_fn(move |_: Uri| {
-            let ready = first.take().ok_or_else(|| io::Error::other("the connection was closed"));
-            async move { ready.map(TokioIo::new) }
-        });
-        // This hostname is never resolved; the connector supplies the stream.
-        let endpoint = Endpoint::from_static("http://coffer.sock");
-        let channel = endpoint.connect_with_connector(connector).await;
-        match channel {
-            Ok(channel) => {
-                let channel =
-                    InterceptedService::new(channel, ConsistencyInterceptor(host.consistency()));
-                Ok(Self { host: host.clone(), channel, has_warned: AtomicBool::new(false) })
-            }
-            Err(error) => Err(broken(host, &error)),
-        }
+        let channel = open_channel(host, stream).await?;
+        let channel = InterceptedService::new(channel, ConsistencyInterceptor(host.consistency()));
+        Ok(Self { host: host.clone(), channel, has_warned: AtomicBool::new(false) })
     }
 
     async fn request<T>(
@@ -329,6 +316,21 @@ impl Client {
         self.request_within(ROLE_CHANGE_DEADLINE, swarm.unlock(request)).await?;
         Ok(())
     }
+}
+
+async fn open_channel(
+    host: &Host,
+    stream: Box<dyn Stream>,
+) -> Result<transport::Channel, CallError> {
+    let mut first = Some(stream);
+    // Never reconnect, since that would hide why the first connection failed.
+    let connector = tower::service_fn(move |_: Uri| {
+        let ready = first.take().ok_or_else(|| io::Error::other("the connection was closed"));
+        async move { ready.map(TokioIo::new) }
+    });
+    // This hostname is never resolved; the connector supplies the stream.
+    let endpoint = Endpoint::from_static("http://coffer.sock");
+    endpoint.connect_with_connector(connector).await.map_err(|error| broken(host, &error))
 }
 
 async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod ca;
 mod cert;
 mod completion;
+mod console;
 mod context;
 pub(crate) mod converge;
 pub(crate) mod dev;
@@ -90,6 +91,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
         }
         Command::Backup(command) => backup::run(&host()?, command).await,
         Command::Webhook(command) => Box::pin(webhook::run(&host()?, command)).await,
+        Command::Console(args) => Box::pin(console::run(&host()?, &args)).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
         Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
         Command::Completion { shell } => completion::script(shell),

@@ -1,6 +1,7 @@
 //! `coffer`, the command-line client. It holds no cluster keys and never decrypts stored values.
 
 mod args;
+mod browser;
 mod client;
 mod clock;
 mod codec;

@@ -3,10 +3,9 @@
 //! receive the resulting token. This flow is safe from that attack, because it finishes on the
 //! machine that started it.
 
+use std::io;
 use std::net::Ipv4Addr;
-use std::process::{Command, Stdio};
 use std::time::Duration;
-use std::{env, io};
 
 use coffer_pki::jwt;
 use coffer_pki::pem::encode_url;
@@ -27,7 +26,7 @@ use super::web::{self, WebError};
 use crate::client::Issuer;
 use crate::exit::Failure;
 use crate::human::os_error;
-use crate::{out, random, tls};
+use crate::{browser, out, random, tls};
 
 /// The time allowed for entering a password and a second factor.
 const BROWSER_TIMEOUT: Duration = Duration::from_mins(5);
@@ -113,17 +112,10 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     })
 }
 
-/// Prints the URL and tries to open it in a browser. If there is no graphical desktop, `xdg-open`
-/// is skipped, because it would start a text browser in this terminal.
+/// Prints the URL and tries to open it in a browser.
 fn open(url: &str) {
     out::error_line(format_args!("Log in with a browser on this machine:\n\n    {url}\n"));
-    let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some());
-    if let Some(browser) = env::var_os("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into()))
-    {
-        let mut command = Command::new(browser);
-        command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        command.spawn().ok();
-    }
+    browser::open(url);
 }
 
 /// Waits for the browser's redirect and returns its query string. Requests without the expected
