@@ -7,6 +7,7 @@ pub mod authority;
 pub mod bad_disk;
 pub mod binaries;
 pub mod cluster;
+pub mod console;
 pub mod daemon;
 pub mod databases;
 pub mod disk;
