@@ -26,7 +26,7 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 13] = [
+const PROTO_FILES: [&str; 14] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/kv.proto",
@@ -35,6 +35,7 @@ const PROTO_FILES: [&str; 13] = [
     "proto/proto/coffer/v1/peers.proto",
     "proto/proto/coffer/v1/policy.proto",
     "proto/proto/coffer/v1/public.proto",
+    "proto/proto/coffer/v1/rollout.proto",
     "proto/proto/coffer/v1/webhook.proto",
     "proto/proto/coffer/v1/workload.proto",
     "proto/proto/docker/swarmkit/v1/ca.proto",

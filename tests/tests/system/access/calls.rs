@@ -18,7 +18,7 @@ use crate::access::people::{Person, api_addr, as_root, refused, serving, serving
 
 impl Person {
     /// Connects to any manager with this person's session.
-    pub(super) fn wire(&self, node: &Node) -> Wire {
+    pub(crate) fn wire(&self, node: &Node) -> Wire {
         let file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
         Wire::remote(&api_addr(node), &file("ca.pem"), &file("cert.pem"), &file("key.pem"))
     }

@@ -1,1 +1,38 @@
-//! Tests of the console.
+//! Tests the screens of services and volumes.
+
+use coffer_tests::Node;
+use coffer_tests::console::Console;
+
+use super::rollout::wait_shown;
+use crate::access::people::{as_root, words};
+
+#[test]
+fn services_and_volumes_show_tasks_errors_and_grants() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    wait_shown(&console, "services", &["No services", "coffer service create"]);
+    assert_eq!(console.get("service?name=web").status, 404);
+    node.secret("pw", b"value");
+    as_root(
+        &node,
+        "service create -d --name web --secret pw -e A=tell-tale -- env B=tell-tale sleep 999",
+    );
+    as_root(&node, "service create -d --name crash --restart-condition none -- false");
+    node.coffer(&words("volume create --secret pw shop")).succeeded();
+
+    let rows = ["web Running 1 of 1 running pw", "crash Not running"];
+    assert!(!wait_shown(&console, "services", &rows).contains("name=shop"));
+    assert!(!wait_shown(&console, "services?after=crash", &["web"]).contains("name=crash"));
+    assert!(!wait_shown(&console, "volumes", &["shop Running"]).contains("name=web"));
+    wait_shown(&console, "service?name=crash", &["Failed", "exit"]);
+    wait_shown(&console, "service?name=shop", &["Containers and units", "coffer volume ps shop"]);
+    wait_shown(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);
+    let page = wait_shown(&console, "service?name=web", &["pw v1", "@current"]);
+
+    let mut live = console.stream("live-service?name=web");
+    live.wait_for("pw v1");
+    node.coffer_reading(&words("secret rotate pw -"), b"next").succeeded();
+    live.wait_for("pw v2");
+    assert!(!page.contains("tell-tale") && !live.received.contains("tell-tale"));
+}

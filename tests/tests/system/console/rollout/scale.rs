@@ -1,0 +1,123 @@
+//! Tests the panel with 1,000 tasks. The test reports them in a worker's place, so none has to run.
+
+use std::time::{Duration, Instant};
+
+use coffer_proto::{stored, swarmkit, v1};
+use coffer_tests::console::Console;
+use coffer_tests::wire::field;
+use coffer_tests::{Impostor, Node, Wire, cluster, wait_for};
+use prost::Message as _;
+
+use super::{FEED, PAGE, serve, wait_shown};
+use crate::access::people::words;
+
+const TASKS: usize = 1_000;
+const BATCH: usize = 250;
+const FRAGMENT_BYTES_MAX: usize = 200 << 10;
+/// Enforced only in an optimized build.
+const LOAD_TIME_MAX: Duration = Duration::from_millis(300);
+
+struct Worker<'a> {
+    manager: &'a Node,
+    identity: Impostor,
+    session_id: String,
+    secret: String,
+}
+
+impl<'a> Worker<'a> {
+    fn replacing(worker: &Node, manager: &'a Node, secret: String) -> Self {
+        let daemon = worker.start();
+        cluster::add_worker(worker, manager);
+        daemon.kill();
+        let (identity, hostname) = (Impostor::of(worker), "host-2".to_owned());
+        let description =
+            Some(swarmkit::NodeDescription { hostname, coffer_level: 1, ..Default::default() });
+        let request = swarmkit::SessionRequest { description, session_id: String::new() };
+        let path = "/docker.swarmkit.v1.Dispatcher/Session";
+        let first = identity.first_response(manager, path, request.encode_to_vec()).unwrap();
+        let session_id = swarmkit::SessionMessage::decode(first.as_slice()).unwrap().session_id;
+        Self { manager, identity, session_id, secret }
+    }
+
+    /// Sends a report, which also counts as a heartbeat.
+    fn send(&self, updates: Vec<swarmkit::TaskStatusUpdate>, coffer_volumes: Option<Vec<u8>>) {
+        let session_id = self.session_id.clone();
+        let request = swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes };
+        let path = "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus";
+        self.identity.call(self.manager, path, &request).unwrap();
+    }
+
+    fn wait_for_tasks(&self, service: &str, count: usize) -> Vec<v1::Task> {
+        let wire = Wire::of(self.manager);
+        wait_for("the tasks are assigned", || {
+            self.send(Vec::new(), None);
+            let list = wire.call("/coffer.v1.Services/Tasks", field(1, service.as_bytes())).ok()?;
+            let tasks = v1::ListTasksResponse::decode(list.as_slice()).unwrap().tasks;
+            (tasks.len() == count).then_some(tasks)
+        })
+    }
+
+    fn report_tasks(&self, tasks: &[v1::Task], version: u32) {
+        let held =
+            swarmkit::HeldVersion { object: self.secret.clone(), version, is_standby: false };
+        let state = v1::TaskState::Running.into();
+        let update = |task: &v1::Task| swarmkit::TaskStatusUpdate {
+            task_id: task.id.clone(),
+            status: Some(swarmkit::TaskStatus { state, ..Default::default() }),
+            coffer_held: vec![held.clone()],
+            coffer_seen: 0,
+        };
+        for batch in tasks.chunks(BATCH) {
+            self.send(batch.iter().map(update).collect(), None);
+        }
+    }
+
+    fn report_unit(&self, volume: &str, version: u32) {
+        let held = vec![stored::Held { object: self.secret.clone(), version, is_standby: false }];
+        let (volume, name) = (volume.to_owned(), "<b>.service".to_owned());
+        let consumers = vec![stored::Consumer { is_unit: true, name, held, on_rotation: 0 }];
+        let volumes = vec![stored::VolumeUse { volume, consumers, ..Default::default() }];
+        let report = stored::VolumeReport { volumes, ..Default::default() };
+        self.send(Vec::new(), Some(report.encode_to_vec()));
+    }
+}
+
+#[test]
+fn panel_keeps_up_with_a_thousand_tasks() {
+    let Some([node, worker]) = cluster::nodes() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    let worker = Worker::replacing(&worker, &node, node.secret("shop-db", b"one"));
+    let flags = "--secret shop-db --constraint node.role==worker";
+    serve(&node, "web", &format!("--replicas {TASKS} {flags}"));
+    let tasks = worker.wait_for_tasks("web", TASKS);
+    worker.report_tasks(&tasks, 1);
+    node.coffer_reading(&words("secret rotate shop-db -"), b"two").succeeded();
+
+    for page in [PAGE, "service?name=web"] {
+        let start = Instant::now();
+        let (status, took) = (console.get(page).status, start.elapsed());
+        println!("{page} loaded in {took:?}");
+        assert!(status == 200 && (cfg!(debug_assertions) || took < LOAD_TIME_MAX), "{status}");
+    }
+    let mut live = console.stream(FEED);
+    live.wait_for("and 997 more: the new version has not reached it yet");
+    for (batch, reached) in tasks.chunks(BATCH).zip(["250", "500", "750", "1,000"]) {
+        let start = Instant::now();
+        worker.report_tasks(batch, 2);
+        let panel = live.wait_for(&format!("{reached} of 1,000 tasks have version 2"));
+        println!("{} bytes arrived after {:?}", panel.len(), start.elapsed());
+        assert_eq!(panel.matches("title=\"web.").count(), TASKS);
+        assert!(panel.len() < FRAGMENT_BYTES_MAX);
+    }
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| node.coffer(&words(&format!("volume create shop {flags}"))).succeeded());
+        worker.report_tasks(&worker.wait_for_tasks("shop", 1), 2);
+    });
+    worker.report_unit("shop", 1);
+    let panel =
+        live.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
+    assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
+    wait_shown(&console, "service?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
+}
