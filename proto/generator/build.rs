@@ -14,6 +14,7 @@ const FILES: &[&str] = &[
     "coffer/v1/kv.proto",
     "coffer/v1/policy.proto",
     "coffer/v1/control.proto",
+    "coffer/v1/monitor.proto",
     "coffer/v1/peers.proto",
     "coffer/v1/processes.proto",
     "coffer/v1/public.proto",

@@ -227,6 +227,8 @@ calls! {
     WebhookInspect = 621, "/coffer.v1.Webhook/Inspect", WEBHOOK;
     WebhookTest = 622, "/coffer.v1.Webhook/Test", WEBHOOK;
     WebhookRemove = 623, "/coffer.v1.Webhook/Remove", WEBHOOK;
+    MonitorHeartbeats = 640, "/coffer.v1.Monitor/Heartbeats", CallRule::Authenticated;
+    MonitorOverview = 641, "/coffer.v1.Monitor/Overview", CallRule::Authenticated;
     EventsWatch = 80, "/coffer.v1.Events/Watch", CallRule::Right(See, Secret);
     AuditQuery = 90, "/coffer.v1.Audit/Query", CallRule::Right(Read, Audit);
     AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Right(Read, Audit);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{Stamp, State};
+use crate::access::{Kind, Rights, Verb};
 use crate::id::ObjectId;
 use crate::secret::Versioned;
 use crate::secret::expiry::ExpiryChange;
@@ -43,6 +44,31 @@ impl ExpiryIndex {
 }
 
 impl State {
+    /// Returns the next `limit` secrets to expire among those that the caller may see.
+    pub fn next_expiries(
+        &self,
+        rights: &Rights,
+        now: Timestamp,
+        limit: usize,
+    ) -> Vec<&ExpiringSecret> {
+        let mut next: Vec<&ExpiringSecret> = Vec::new();
+        for ((warn_at, _), secret) in &self.secrets.expiring.0 {
+            // A warning starts before the expiry, so all remaining secrets expire later.
+            if next.len() == limit && next.last().is_none_or(|last| last.expires_at <= *warn_at) {
+                break;
+            }
+            let rank = next.partition_point(|one| one.expires_at <= secret.expires_at);
+            if rank < limit
+                && secret.expires_at > now
+                && rights.may(Verb::See, Kind::Secret, &secret.name)
+            {
+                next.insert(rank, secret);
+                next.truncate(limit);
+            }
+        }
+        next
+    }
+
     /// Returns the secrets that have expired or expire soon.
     pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
         let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
