@@ -72,8 +72,9 @@ pub(super) async fn admit(
             return Ok(quick);
         }
     }
-    let answers_alone = call == Call::SwarmStatus
-        || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
+    let answers_alone =
+        matches!(call, Call::SwarmStatus | Call::MonitorHeartbeats | Call::MonitorOverview)
+            || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
     let newest = if answers_alone {
         // Box this rare path, so that it does not enlarge every call's future.
         let waited = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;

@@ -9,8 +9,8 @@ use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
-    events_server, kv_server, mounts_server, nodes_server, policy_server, public_server,
-    requests_server, rollouts_server, roots_server, secrets_server, services_server,
+    events_server, kv_server, monitor_server, mounts_server, nodes_server, policy_server,
+    public_server, requests_server, rollouts_server, roots_server, secrets_server, services_server,
     sessions_server, swarm_server, tokens_server, webhook_server,
 };
 use tonic::body::Body;
@@ -68,6 +68,7 @@ impl Service<Request<Body>> for Dispatch {
             sessions_server::SERVICE_NAME => answer!(sessions_server::SessionsServer),
             policy_server::SERVICE_NAME => answer!(policy_server::PolicyServer),
             events_server::SERVICE_NAME => answer!(events_server::EventsServer),
+            monitor_server::SERVICE_NAME => answer!(monitor_server::MonitorServer),
             backup_server::SERVICE_NAME => answer!(backup_server::BackupServer),
             audit_server::SERVICE_NAME => answer!(audit_server::AuditServer),
             access_server::SERVICE_NAME => answer!(access_server::AccessServer),

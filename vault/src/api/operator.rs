@@ -16,6 +16,7 @@ mod kv;
 mod listing;
 mod login;
 pub(crate) mod logs;
+mod monitor;
 mod mounts;
 mod nodes;
 mod policy;

@@ -43,11 +43,16 @@ pub struct Reports {
 impl Reports {
     /// Returns the other managers' reports, which are at most a second old.
     pub async fn ask(&self, manager: &Manager) -> Arc<PeerReports> {
+        self.newer_than(manager, REPORT_CACHE_TTL).await
+    }
+
+    /// Returns the other managers' reports, and first requests new ones if they have reached `age`.
+    pub async fn newer_than(&self, manager: &Manager, age: Duration) -> Arc<PeerReports> {
         // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;
         let term = manager.consensus().raft_status().term;
         if let Some((at, asked_in, answers)) = &*newest
-            && at.elapsed() < REPORT_CACHE_TTL
+            && at.elapsed() < age
             && *asked_in == term
         {
             return Arc::clone(answers);

@@ -1,0 +1,140 @@
+//! A summary of the cluster whose size does not depend on the cluster's.
+
+use std::time::Duration;
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::node::{NodeStatus, Role};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_manager::Manager;
+use coffer_manager::reports::PeerReport;
+use coffer_proto::v1;
+use futures_util::future::OptionFuture;
+use futures_util::stream;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::has_majority;
+use crate::api::admission::{Reader, ResponseStream};
+use crate::api::convert::{self, nanos};
+use crate::api::errors::OrStatus as _;
+use crate::api::operator::status::manager_status;
+use crate::api::operator::subjects::binding_to;
+
+/// How often to look for changes and for unresponsive managers.
+const CHECK_INTERVAL: Duration = Duration::from_millis(400);
+/// How often to summarize an unchanged cluster, because warnings and rights depend on the time.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of entries in each list.
+const ENTRIES_MAX: usize = 6;
+
+pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
+    Box::pin(stream::try_unfold((reader, None), |(reader, sent)| async move {
+        if let Some(index) = sent {
+            wait_for_change(&reader.manager, index).await;
+        }
+        let index = reader.manager.consensus().view().applied_index();
+        let overview = Box::pin(summarize(&reader)).await?;
+        Ok(Some((overview, (reader, Some(index)))))
+    }))
+}
+
+async fn wait_for_change(manager: &Manager, index: u64) {
+    let start = Instant::now();
+    while start.elapsed() < REFRESH_INTERVAL {
+        sleep(CHECK_INTERVAL).await;
+        if !silent_managers(manager).await.is_empty()
+            || manager.consensus().view().applied_index() != index
+        {
+            return;
+        }
+    }
+}
+
+/// Also refreshes the cached reports, from which the status is derived.
+async fn silent_managers(manager: &Manager) -> Vec<String> {
+    let reports = manager.reports().newer_than(manager, CHECK_INTERVAL).await;
+    let silent = reports.iter().filter(|(_, report)| **report == PeerReport::Silence);
+    silent.map(|(id, _)| id.clone()).collect()
+}
+
+async fn summarize(reader: &Reader) -> Result<v1::ClusterOverview, Status> {
+    let manager = &*reader.manager;
+    let refusal = reader.rights().require_some(Verb::See, Kind::Cluster).or_status().err();
+    let health = async { (silent_managers(manager).await, manager_status(reader).await) };
+    let health = OptionFuture::from(refusal.is_none().then_some(health));
+    let (has_majority, health) = tokio::join!(has_majority(manager), health);
+    let (silent, status) = health.unzip();
+    let state = manager.consensus().view().state;
+    let rights = reader.rights_in(&state);
+    rights.require_login().or_status()?;
+    let mut overview = v1::ClusterOverview {
+        status,
+        refusal: refusal.map(|error| error.message().to_owned()).unwrap_or_default(),
+        silent_managers: silent.unwrap_or_default(),
+        has_majority,
+        ..v1::ClusterOverview::default()
+    };
+    if has_majority {
+        if rights.require_some(Verb::See, Kind::Node).is_ok() {
+            add_workers(&mut overview, manager, &state);
+        }
+        add_requests(&mut overview, &state, &rights, manager.now());
+        overview.expiries = expiries(manager, &state, &rights);
+    }
+    Ok(overview)
+}
+
+fn add_workers(overview: &mut v1::ClusterOverview, manager: &Manager, state: &State) {
+    let mut workers: Vec<_> = state.nodes().filter(|node| node.role == Role::Worker).collect();
+    workers.sort_by_key(|&node| (node.status == NodeStatus::Ready, &node.hostname));
+    overview.worker_count = count(workers.len());
+    overview.workers_not_ready =
+        count(workers.partition_point(|node| node.status != NodeStatus::Ready));
+    let raft = manager.consensus().raft_status();
+    overview.workers =
+        workers.iter().take(ENTRIES_MAX).map(|node| convert::node(node, &raft)).collect();
+}
+
+fn add_requests(
+    overview: &mut v1::ClusterOverview,
+    state: &State,
+    rights: &Rights,
+    now: Timestamp,
+) {
+    let visible = state.policy().requests_for(rights, None, now);
+    let mut open: Vec<_> = visible.filter(|one| one.decision.is_none()).collect();
+    open.sort_by_key(|one| one.until);
+    overview.request_count = count(open.len());
+    for request in open.iter().take(ENTRIES_MAX) {
+        let binding = binding_to(&request.wanted.binding(now));
+        overview.requests.push(v1::Binding { until: nanos(request.until), ..binding });
+    }
+}
+
+fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::UpcomingExpiry> {
+    let entry = |kind: Kind, name: &str, at, is_certificate| v1::UpcomingExpiry {
+        kind: kind.to_string(),
+        name: name.to_owned(),
+        at: nanos(at),
+        is_certificate,
+    };
+    let now = manager.now();
+    let secrets = state.next_expiries(rights, now, ENTRIES_MAX).into_iter();
+    let secrets = secrets.map(|one| entry(Kind::Secret, &one.name, one.expires_at, false));
+    let stored = manager.meters().stored_certificates.named(state);
+    let certificates = stored.iter().filter_map(|one| {
+        let (kind, name) = one.object.split_once(' ')?;
+        let kind = Kind::parse(kind).ok()?;
+        let at = Timestamp::from_nanos(one.validity.not_after_secs.saturating_mul(1_000_000_000));
+        (at > now && rights.may(Verb::See, kind, name)).then(|| entry(kind, name, at, true))
+    });
+    let mut all: Vec<_> = secrets.chain(certificates).collect();
+    all.sort_by_key(|one| one.at);
+    all.truncate(ENTRIES_MAX);
+    all
+}
+
+fn count(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}
