@@ -2,6 +2,7 @@
 //! directory can be used as `DOCKER_CERT_PATH`.
 
 use std::path::PathBuf;
+use std::time::SystemTime;
 use std::{fs, io};
 
 use coffer_pki::key::{KeyDocument, SigningKey};
@@ -86,6 +87,11 @@ impl Session {
 pub(crate) fn folder(name: &ContextName) -> Result<PathBuf, ContextError> {
     let base = context::env_dir("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
+}
+
+/// Returns when the session was saved. The key is the last file written, and the first removed.
+pub(crate) fn stored_at(name: &ContextName) -> Option<SystemTime> {
+    fs::metadata(folder(name).ok()?.join(KEY)).ok()?.modified().ok()
 }
 
 /// Creates the session directory.

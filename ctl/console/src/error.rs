@@ -1,5 +1,7 @@
 //! Errors, which replace either a whole page or one of its sections.
 
+use std::error::Error as _;
+
 use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -23,6 +25,15 @@ impl ConsoleError {
         Status::invalid_argument(message).into()
     }
 
+    pub(crate) fn needs_login(&self) -> bool {
+        self.status == StatusCode::UNAUTHORIZED
+    }
+
+    /// Returns whether a new connection or a new login may help.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE || self.needs_login()
+    }
+
     pub(crate) fn is_forbidden(&self) -> bool {
         self.status == StatusCode::FORBIDDEN
     }
@@ -30,6 +41,11 @@ impl ConsoleError {
 
 impl From<Status> for ConsoleError {
     fn from(error: Status) -> Self {
+        // Only transport errors have a source. Their text describes HTTP/2 internals.
+        if error.source().is_some() {
+            let lost = "The connection to the manager was lost. Check cofferd and the network.";
+            return Status::unavailable(lost).into();
+        }
         let (status, title) = match error.code() {
             Code::InvalidArgument => (StatusCode::BAD_REQUEST, "Invalid request"),
             Code::Unauthenticated => (StatusCode::UNAUTHORIZED, "Log in again"),
@@ -54,6 +70,6 @@ struct ErrorPage<'a> {
 impl IntoResponse for ConsoleError {
     fn into_response(self) -> Response {
         let page = Page::new(Section::None, self.title, &ErrorPage { error: &self });
-        page.with_status(self.status).into_response()
+        (axum::Extension(self.clone()), page.with_status(self.status)).into_response()
     }
 }

@@ -11,6 +11,7 @@ mod guard;
 mod input;
 mod links;
 mod live;
+mod monitor;
 mod page;
 mod screens;
 mod server;

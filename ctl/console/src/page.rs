@@ -2,10 +2,14 @@
 
 use askama::Template;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::header::{ACCEPT, CONTENT_LENGTH};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 
 use crate::cluster::Cluster;
+use crate::error::ConsoleError;
+use crate::live;
+use crate::show::Moment;
 
 /// An entry of the navigation bar.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,11 +78,39 @@ impl IntoResponse for Page {
 struct Frame {
     page: Page,
     context: String,
+    identity: String,
+    /// When the page was rendered, if it can be refreshed but does not update itself.
+    loaded: Option<Moment>,
 }
 
 /// Renders a handler's page inside the frame.
-pub(crate) async fn frame(State(cluster): State<Cluster>, mut response: Response) -> Response {
-    let Some(page) = response.extensions_mut().remove::<Page>() else { return response };
-    let frame = Frame { page, context: cluster.environment.name() };
-    (response.status(), Html(frame.to_string())).into_response()
+pub(crate) async fn frame(
+    State(cluster): State<Cluster>,
+    method: Method,
+    headers: HeaderMap,
+    response: Response,
+) -> Response {
+    let (mut head, body) = response.into_parts();
+    let Some(mut page) = head.extensions.remove::<Page>() else {
+        return Response::from_parts(head, body);
+    };
+    if let Some(error) = head.extensions.remove::<ConsoleError>().filter(|_| method == Method::GET)
+    {
+        // An `EventSource` cannot read an error response.
+        if headers.get(ACCEPT).is_some_and(|kind| kind == live::EVENT_STREAM) {
+            return live::failed(&cluster, error);
+        }
+        if error.is_temporary() {
+            page = page.with_feed("live-retry".to_owned());
+        }
+    }
+    let is_snapshot = method == Method::GET && !page.feed.starts_with("live-");
+    let frame = Frame {
+        page,
+        context: cluster.environment.name(),
+        identity: cluster.monitor.identity().unwrap_or_default(),
+        loaded: is_snapshot.then(|| Moment::new(cluster.now(), cluster.now())),
+    };
+    head.headers.remove(CONTENT_LENGTH);
+    (head, Html(frame.to_string())).into_response()
 }

@@ -14,7 +14,7 @@ use axum::Router;
 use crate::cluster::Cluster;
 
 pub(crate) fn routes() -> Router<Cluster> {
-    Router::new()
+    crate::live::routes()
         .merge(access::routes())
         .merge(audit::routes())
         .merge(certificates::routes())

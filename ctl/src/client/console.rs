@@ -1,35 +1,73 @@
 //! Connects the web console to the daemon.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
+
 use coffer_console::{Channel, Environment};
 use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
 use tonic::Status;
+use tonic::transport::{Endpoint, Uri};
 
-use super::{CallError, dial, open_channel};
-use crate::context::LOCAL;
+use super::{CallError, Stream, broken, dial};
+use crate::context::{Context, LOCAL};
 use crate::host::Host;
-use crate::{clock, random};
+use crate::{clock, random, session};
 
-pub(crate) struct ConsoleEnvironment(Host);
+#[derive(Clone)]
+pub(crate) struct ConsoleEnvironment {
+    host: Host,
+    attempts: Arc<AtomicUsize>,
+}
 
 impl ConsoleEnvironment {
     pub(crate) fn new(host: Host) -> Self {
-        Self(host)
+        Self { host, attempts: Arc::default() }
+    }
+
+    /// Reloads the context, which a login may have changed. Each attempt starts with another
+    /// manager, because one that is frozen or has no majority still accepts connections.
+    fn next_host(&self) -> Host {
+        let Some(first) = self.host.context() else { return self.host.clone() };
+        let Ok(mut context) = Context::load(&first.name) else { return self.host.clone() };
+        let attempt = self.attempts.fetch_add(1, Ordering::Relaxed);
+        let start = attempt.checked_rem(context.addrs.len()).unwrap_or(0);
+        context.addrs.rotate_left(start);
+        Host::of(context)
+    }
+
+    async fn dial(&self) -> Result<Box<dyn Stream>, Status> {
+        Box::pin(dial(&self.next_host())).await.map_err(|error| status(&error))
     }
 }
 
 impl Environment for ConsoleEnvironment {
     fn name(&self) -> String {
-        self.0.context().map_or(LOCAL, |context| context.name.as_str()).to_owned()
+        self.host.context().map_or(LOCAL, |context| context.name.as_str()).to_owned()
     }
 
     fn connect(&self) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(async {
-            let opened = async { open_channel(&self.0, dial(&self.0).await?).await };
-            opened.await.map_err(|error| match error {
-                CallError::LoggedOut(_) => Status::unauthenticated(error.to_string()),
-                error => Status::unavailable(error.to_string()),
-            })
+            let (mut first, environment) = (Some(self.dial().await?), self.clone());
+            // The channel calls this again if the manager closed the connection while it was idle.
+            let connector = tower::service_fn(move |_: Uri| {
+                let (first, environment) = (first.take(), environment.clone());
+                async move {
+                    match first {
+                        Some(stream) => Ok(TokioIo::new(stream)),
+                        None => environment.dial().await.map(TokioIo::new),
+                    }
+                }
+            });
+            let endpoint = Endpoint::from_static("http://coffer.sock");
+            let channel = endpoint.connect_with_connector(connector).await;
+            channel.map_err(|error| status(&broken(&self.host, &error)))
         })
+    }
+
+    fn logged_in_at(&self) -> Option<SystemTime> {
+        session::stored_at(&self.host.context()?.name)
     }
 
     fn now(&self) -> i64 {
@@ -38,5 +76,13 @@ impl Environment for ConsoleEnvironment {
 
     fn random(&self) -> [u8; 32] {
         random::bytes()
+    }
+}
+
+fn status(error: &CallError) -> Status {
+    if matches!(error, CallError::LoggedOut(_)) {
+        Status::unauthenticated(error.to_string())
+    } else {
+        Status::unavailable(error.to_string())
     }
 }
