@@ -1,7 +1,141 @@
-use axum::Router;
+//! The overview: whether all is well, and what needs attention next.
 
-use crate::cluster::Cluster;
+use askama::Template;
+use axum::Router;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use coffer_proto::v1::monitor_client::MonitorClient;
+use coffer_proto::v1::{self, Availability, NodeState};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tonic::Status;
+
+use crate::cluster::{Cluster, call, no_response};
+use crate::error::ConsoleError;
+use crate::live;
+use crate::page::{Page, Section};
+use crate::show::{self, Badge, Moment, NS_PER_SEC, Tone};
+
+/// No more than the manager sends, so that the root CA is not listed in place of an earlier expiry.
+const EXPIRIES_MAX: usize = 5;
 
 pub(super) fn routes() -> Router<Cluster> {
-    Router::new()
+    Router::new().route("/overview", get(page)).route("/live-overview", get(feed))
+}
+
+async fn page(State(cluster): State<Cluster>) -> Result<Page, ConsoleError> {
+    let first = cluster.call(|channel| async {
+        let response = MonitorClient::new(channel).overview(v1::MonitorRequest {}).await?;
+        response.into_inner().message().await?.map(tonic::Response::new).ok_or_else(no_response)
+    });
+    let overview = Overview { summary: Box::pin(first).await?, now: cluster.now() };
+    Ok(Page::new(Section::Overview, "Overview", &overview).with_feed("live-overview".to_owned()))
+}
+
+async fn feed(State(cluster): State<Cluster>) -> Response {
+    let owned = cluster.clone();
+    let fragments = stream::once(async move {
+        let summaries = call!(owned, MonitorClient::overview(v1::MonitorRequest {})).await?;
+        let render = move |summary| Overview { summary, now: owned.now() }.to_string();
+        Ok::<_, ConsoleError>(summaries.map_ok(render).err_into::<ConsoleError>().boxed())
+    });
+    live::respond(&cluster, fragments.try_flatten())
+}
+
+#[derive(Template)]
+#[template(path = "overview.html")]
+struct Overview {
+    summary: v1::ClusterOverview,
+    now: i64,
+}
+
+struct NodeRow<'a> {
+    name: &'a str,
+    addr: &'a str,
+    role: &'static str,
+    state: Badge,
+}
+
+struct ExpiryRow<'a> {
+    name: &'a str,
+    url: String,
+    detail: String,
+    at: i64,
+}
+
+impl Overview {
+    fn moment(&self, at: i64) -> Moment {
+        Moment::new(self.now, at)
+    }
+
+    fn refusal(&self) -> ConsoleError {
+        Status::permission_denied(&self.summary.refusal).into()
+    }
+
+    /// Returns whether there is a problem that the warnings may not mention yet.
+    fn is_degraded(&self) -> bool {
+        !self.summary.has_majority || !self.summary.silent_managers.is_empty()
+    }
+
+    fn nodes(&self) -> Vec<NodeRow<'_>> {
+        let managers = self.summary.status.iter().flat_map(|status| &status.managers);
+        let managers = managers.map(|one| NodeRow {
+            name: if one.hostname.is_empty() { &one.node_id } else { &one.hostname },
+            addr: &one.addr,
+            role: match (one.leader, one.voter) {
+                (true, _) => "Manager, leader",
+                (false, true) => "Manager",
+                (false, false) => "Manager, not voting",
+            },
+            state: if self.summary.silent_managers.contains(&one.node_id) {
+                Tone::Bad.badge("Unreachable")
+            } else {
+                Tone::Good.badge("Reachable")
+            },
+        });
+        let workers = self.summary.workers.iter().map(|one| NodeRow {
+            name: if one.hostname.is_empty() { &one.id } else { &one.hostname },
+            addr: &one.addr,
+            role: "Worker",
+            state: match (one.state(), one.availability()) {
+                (NodeState::Down | NodeState::Disconnected, _) => Tone::Bad.badge("Down"),
+                (NodeState::Unknown, _) => Tone::Warn.badge("Unknown"),
+                (NodeState::Ready, Availability::Active) => Tone::Good.badge("Ready"),
+                (NodeState::Ready, Availability::Pause) => Tone::Plain.badge("Paused"),
+                (NodeState::Ready, Availability::Drain) => Tone::Plain.badge("Drained"),
+            },
+        });
+        managers.chain(workers).collect()
+    }
+
+    fn unlisted_workers(&self) -> u64 {
+        let listed = u64::try_from(self.summary.workers.len()).unwrap_or(u64::MAX);
+        self.summary.worker_count.saturating_sub(listed)
+    }
+
+    fn expiries(&self) -> Vec<ExpiryRow<'_>> {
+        let stored = self.summary.expiries.iter().map(|one| {
+            let kind = if one.kind == "config" { "config" } else { "secret" };
+            ExpiryRow {
+                name: &one.name,
+                url: show::url(kind, &[("name", &one.name)]),
+                detail: if one.is_certificate {
+                    format!("Certificate in a {kind}")
+                } else {
+                    "Secret".to_owned()
+                },
+                at: one.at,
+            }
+        });
+        let root = self.summary.status.iter().map(|status| ExpiryRow {
+            name: "Root CA",
+            url: "certificates".to_owned(),
+            detail: "Signs the nodes' certificates".to_owned(),
+            at: i64::try_from(status.root_expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC),
+        });
+        let mut rows: Vec<_> = stored.chain(root).collect();
+        rows.sort_by_key(|row| row.at);
+        rows.truncate(EXPIRIES_MAX);
+        rows
+    }
 }
