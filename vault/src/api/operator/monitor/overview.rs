@@ -28,27 +28,33 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of entries in each list.
 const ENTRIES_MAX: usize = 6;
 
+/// The latest message, and the log index from before it was prepared.
+type Sent = (v1::ClusterOverview, u64);
+
 pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
     Box::pin(stream::try_unfold((reader, None), |(reader, sent)| async move {
-        if let Some(index) = sent {
-            wait_for_change(&reader.manager, index).await;
-        }
-        let index = reader.manager.consensus().view().applied_index();
-        let overview = Box::pin(summarize(&reader)).await?;
-        Ok(Some((overview, (reader, Some(index)))))
+        let (overview, index) = Box::pin(next(&reader, sent)).await?;
+        Ok(Some((overview.clone(), (reader, Some((overview, index))))))
     }))
 }
 
-async fn wait_for_change(manager: &Manager, index: u64) {
-    let start = Instant::now();
-    while start.elapsed() < REFRESH_INTERVAL {
+async fn next(reader: &Reader, sent: Option<Sent>) -> Result<Sent, Status> {
+    let (manager, start) = (&*reader.manager, Instant::now());
+    let applied = || manager.consensus().view().applied_index();
+    while let Some((last, index)) = &sent {
         sleep(CHECK_INTERVAL).await;
-        if !silent_managers(manager).await.is_empty()
-            || manager.consensus().view().applied_index() != index
-        {
-            return;
+        let silent =
+            if last.status.is_some() { silent_managers(manager).await } else { Vec::new() };
+        // Report a lost manager right away, because a new status may have to wait for an election.
+        if silent.len() > last.silent_managers.len() {
+            return Ok((v1::ClusterOverview { silent_managers: silent, ..last.clone() }, *index));
+        }
+        if !silent.is_empty() || applied() != *index || start.elapsed() >= REFRESH_INTERVAL {
+            break;
         }
     }
+    let index = applied();
+    Ok((summarize(reader).await?, index))
 }
 
 /// Also refreshes the cached reports, from which the status is derived.
