@@ -17686,6 +17686,445 @@ pub mod policy_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MonitorRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MonitorHeartbeat {
+    /// Whether a majority has just confirmed this manager's state. If not, no other field is set.
+    #[prost(bool, tag = "1")]
+    pub has_majority: bool,
+    /// The caller's identity, or `root`. Empty for any other caller.
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+    /// For each kind of event, the log index of the latest one that the caller may see.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub changed: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Events up to this log index may be missing from `changed`.
+    #[prost(uint64, tag = "4")]
+    pub complete_after: u64,
+}
+/// Contains only objects that the caller may see. Each list has just its first few entries.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterOverview {
+    /// Absent if the caller may not see the cluster, in which case `refusal` names the missing right.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<StatusResponse>,
+    #[prost(string, tag = "2")]
+    pub refusal: ::prost::alloc::string::String,
+    /// The IDs of the managers that did not respond just now.
+    #[prost(string, repeated, tag = "3")]
+    pub silent_managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a majority has just confirmed this manager's state. If not, the rest is not set.
+    #[prost(bool, tag = "4")]
+    pub has_majority: bool,
+    /// Those that are not ready come first.
+    #[prost(message, repeated, tag = "5")]
+    pub workers: ::prost::alloc::vec::Vec<Node>,
+    #[prost(uint64, tag = "6")]
+    pub worker_count: u64,
+    #[prost(uint64, tag = "7")]
+    pub workers_not_ready: u64,
+    /// The bindings that open access requests ask for. `until` is when the request expires.
+    #[prost(message, repeated, tag = "8")]
+    pub requests: ::prost::alloc::vec::Vec<Binding>,
+    #[prost(uint64, tag = "9")]
+    pub request_count: u64,
+    /// Soonest first.
+    #[prost(message, repeated, tag = "10")]
+    pub expiries: ::prost::alloc::vec::Vec<UpcomingExpiry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpcomingExpiry {
+    /// `secret` or `config`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub at: i64,
+    /// Whether the time comes from a certificate in the value.
+    #[prost(bool, tag = "4")]
+    pub is_certificate: bool,
+}
+/// Generated client implementations.
+pub mod monitor_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct MonitorClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> MonitorClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MonitorClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MonitorClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Sends a heartbeat four times a second, or about once a second without a majority.
+        pub async fn heartbeats(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MonitorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::MonitorHeartbeat>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Monitor/Heartbeats",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Monitor", "Heartbeats"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Sends a summary of the cluster now, after changes, and at least every few seconds.
+        pub async fn overview(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MonitorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ClusterOverview>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Monitor/Overview",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Monitor", "Overview"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod monitor_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MonitorServer.
+    pub trait Monitor: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Heartbeats method.
+        type HeartbeatsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::MonitorHeartbeat, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends a heartbeat four times a second, or about once a second without a majority.
+        fn heartbeats(
+            &self,
+            request: tonic::Request<super::MonitorRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::HeartbeatsStream>, tonic::Status>> + Send;
+        /// Server streaming response type for the Overview method.
+        type OverviewStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ClusterOverview, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends a summary of the cluster now, after changes, and at least every few seconds.
+        fn overview(
+            &self,
+            request: tonic::Request<super::MonitorRequest>,
+        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::OverviewStream>, tonic::Status>> + Send;
+    }
+    #[derive(Debug)]
+    pub struct MonitorServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MonitorServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MonitorServer<T>
+    where
+        T: Monitor,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/coffer.v1.Monitor/Heartbeats" => {
+                    #[allow(non_camel_case_types)]
+                    struct HeartbeatsSvc<T: Monitor>(pub Arc<T>);
+                    impl<
+                        T: Monitor,
+                    > tonic::server::ServerStreamingService<super::MonitorRequest>
+                    for HeartbeatsSvc<T> {
+                        type Response = super::MonitorHeartbeat;
+                        type ResponseStream = T::HeartbeatsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MonitorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitor>::heartbeats(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HeartbeatsSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Monitor/Overview" => {
+                    #[allow(non_camel_case_types)]
+                    struct OverviewSvc<T: Monitor>(pub Arc<T>);
+                    impl<
+                        T: Monitor,
+                    > tonic::server::ServerStreamingService<super::MonitorRequest>
+                    for OverviewSvc<T> {
+                        type Response = super::ClusterOverview;
+                        type ResponseStream = T::OverviewStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MonitorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitor>::overview(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OverviewSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MonitorServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "coffer.v1.Monitor";
+    impl<T> tonic::server::NamedService for MonitorServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A manager's vote in one term.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftVote {

@@ -68,7 +68,7 @@ fn overview_updates_within_rights_without_polling() {
 }
 
 #[test]
-fn console_follows_logout_login_and_suspension() {
+fn console_follows_logout_login_and_expiry() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let ann = Person::new("ann").invited(&node, "--role auditor --names *");
@@ -86,8 +86,10 @@ fn console_follows_logout_login_and_suspension() {
     error_page.wait_for("event: reload");
     assert_eq!(console.get("overview").status, 200);
     let mut tab = open(&console, "live", CONNECTED);
-    as_root(&node, "access suspend ann");
-    shows_within_two_seconds(&mut tab, "Logged out");
+    as_root(&node, "access update ann --for 2s");
+    let deadline = Instant::now() + Duration::from_secs(2 + 2);
+    tab.wait_for("data-stale");
+    assert!(Instant::now() < deadline, "the expiry was reported late");
 }
 
 #[test]
