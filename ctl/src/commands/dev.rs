@@ -3,6 +3,7 @@
 mod daemon;
 mod demo;
 mod dev_dir;
+mod samples;
 
 use coffer_core::words::quoted;
 use std::io;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use crate::args::DevArgs;
 use crate::client::CallError;
+use crate::commands::console::Console;
 use crate::exit::Failure;
 use crate::host::{Host, HostError};
 use crate::out;
@@ -62,7 +64,7 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
         dev_dir.root().display()
     ))?;
     let shown = tokio::select! {
-        shown = run_demo(args, &host, &mut daemon) => shown,
+        shown = run_demo(args, &host, &dev_dir, &mut daemon) => shown,
         () = signals.next() => Ok(()),
     };
     let stopped = daemon.stop().await;
@@ -73,8 +75,13 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     Ok(out::line("\nStopped. The temporary cluster has been removed.")?)
 }
 
-/// Runs the demo and then, unless `--exit` was passed, waits for the daemon to exit.
-async fn run_demo(args: &DevArgs, host: &Host, daemon: &mut Daemon) -> Result<(), Failure> {
+/// Runs the demo and then, unless `--exit` was passed, serves the console.
+async fn run_demo(
+    args: &DevArgs,
+    host: &Host,
+    dev_dir: &DevDir,
+    daemon: &mut Daemon,
+) -> Result<(), Failure> {
     let client = daemon.ready(host).await?;
     tokio::select! {
         shown = demo::run(&client) => shown?,
@@ -86,7 +93,23 @@ async fn run_demo(args: &DevArgs, host: &Host, daemon: &mut Daemon) -> Result<()
         return Ok(());
     }
     out::line(next_steps(host))?;
-    Err(daemon.exited().await.into())
+    tokio::select! {
+        served = serve_console(host, dev_dir) => served,
+        died = daemon.exited() => Err(died.into()),
+    }
+}
+
+async fn serve_console(host: &Host, dev_dir: &DevDir) -> Result<(), Failure> {
+    out::line("Adding sample data for the web console...")?;
+    if let Err(error) = samples::add(host, dev_dir).await {
+        out::error_line(format_args!("Warning: some sample data is missing: {error}"));
+    }
+    let console = Console::bind(host, 0).await?;
+    out::line(format_args!(
+        "Open this link, choose the secret db-password, and rotate it with a canary:\n\n{}\n\nThe link works once, within 60 seconds. Press Enter for a new one.",
+        console.link()
+    ))?;
+    console.serve().await
 }
 
 fn next_steps(host: &Host) -> String {

@@ -1,11 +1,13 @@
 //! Checks that `coffer dev` runs its whole demo, with or without root, and leaves nothing behind.
 
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use coffer_tests::node::{clean, has_user_namespaces, is_root};
 use coffer_tests::{Run, Scratch, binaries, processes, skipped};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The ID of an unprivileged user, which does not need an account.
 const UNPRIVILEGED_UID: u32 = 61_237;
@@ -15,7 +17,9 @@ fn dev_runs_the_demo_and_cleans_up() {
     if !is_root() && !has_user_namespaces(|_| {}) {
         return skipped("needs root or user namespaces");
     }
-    run_demo(&Scratch::new(), &mut clean(&binaries::coffer()));
+    run_demo(&Scratch::new(), &mut clean(&binaries::coffer()), |dev| {
+        Run::of(dev.arg("--exit"), b"").assert_ok()
+    });
 }
 
 #[test]
@@ -34,11 +38,25 @@ fn dev_works_for_an_unprivileged_user() {
     let (coffer, _) = binaries::installed(&scratch);
     let mut command = clean(&coffer);
     as_somebody(&mut command);
-    run_demo(&scratch, &mut command);
+    run_demo(&scratch, &mut command, run_until_link);
+}
+
+/// Stops `coffer dev` once it has added all the sample data and printed the console's link.
+fn run_until_link(dev: &mut Command) -> String {
+    dev.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = dev.spawn().unwrap();
+    let (mut reader, mut output) = (BufReader::new(child.stdout.take().unwrap()), String::new());
+    while !output.contains("http://127.0.0.1:") && reader.read_line(&mut output).unwrap() > 0 {}
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    reader.read_to_string(&mut output).unwrap();
+    let exited = child.wait_with_output().unwrap();
+    assert!(exited.status.success() && exited.stderr.is_empty(), "{exited:?}");
+    assert!(output.contains("http://127.0.0.1:"), "{output}");
+    output
 }
 
 /// Runs `coffer dev` with a runtime directory that is checked for leftovers afterward.
-fn run_demo(scratch: &Scratch, coffer: &mut Command) {
+fn run_demo(scratch: &Scratch, coffer: &mut Command, run: fn(&mut Command) -> String) {
     let runtime = scratch.path("runtime");
     std::fs::create_dir(&runtime).unwrap();
     std::fs::set_permissions(&runtime, PermissionsExt::from_mode(0o700)).unwrap();
@@ -46,8 +64,7 @@ fn run_demo(scratch: &Scratch, coffer: &mut Command) {
         chown(&runtime, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let before = processes::mounts();
-    let output =
-        Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").assert_ok();
+    let output = run(coffer.arg("dev").env("XDG_RUNTIME_DIR", &runtime));
     let step = output.split_once("4. ").expect("the demo has four steps").1;
     assert!(step.contains("    | hello from coffer "), "{output}");
     if !output.contains("/dev/fuse is unavailable") {
