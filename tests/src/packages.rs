@@ -27,11 +27,13 @@ rm -rf var/cache/apt/* var/lib/apt/lists/*
 "#;
 
 /// A script that unpacks the packages in `$@` and all their dependencies, as if nothing were
-/// installed. No maintainer scripts are run.
+/// installed. It leaves out names that start with a word in `$OMITTED`, and runs no maintainer
+/// scripts.
 const WITH_DEPENDENCIES: &str = r#"
 mkdir -p debs/partial
 apt-get install --yes --download-only --no-install-recommends -o Debug::NoLocking=1 -o Dir::State::status=/dev/null \
   -o Dir::Cache="$PWD/debs" -o Dir::Cache::archives="$PWD/debs" "$@"
+for name in $OMITTED; do rm -f debs/$name*; done
 for package in debs/*.deb; do dpkg-deb -x "$package" .; done
 rm -rf debs usr/share/doc usr/share/man usr/share/locale
 mkdir -p -m 1777 tmp
@@ -59,6 +61,14 @@ pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
 pub fn debian_image(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-ec", WITH_DEPENDENCIES, "sh"], packages].concat();
     cached(name, |draft| run("sh", &args, draft))
+}
+
+/// Like `debian_image`, for a headless program that runs on the host with `LD_LIBRARY_PATH`. It
+/// omits libc, which must match the host's loader, and large packages that only a desktop needs.
+pub fn debian_program(name: &str, packages: &[&str]) -> Option<PathBuf> {
+    let omitted = "OMITTED=libc6 libllvm libz3 libgl1-mesa-dri adwaita perl libperl systemd";
+    let args = [&[omitted, "sh", "-ec", WITH_DEPENDENCIES, "sh"], packages].concat();
+    cached(name, |draft| run("env", &args, draft))
 }
 
 /// Starts the daemon in a private mount namespace, with `root` mounted at `MOUNT_POINT`.

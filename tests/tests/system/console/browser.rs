@@ -1,1 +1,56 @@
-//! Tests of the console.
+//! Drives the console in Chromium. The steps are in the scripts in `browser/`.
+
+use std::path::Path;
+use std::process::Command;
+
+use coffer_tests::console::Console;
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Run, Scratch, binaries, cluster, packages, skipped};
+
+use crate::access::people::{Person, serving_nodes};
+
+#[test]
+fn sample_cluster_works_in_a_browser() {
+    if !is_root() || !Path::new("/dev/fuse").exists() {
+        return skipped("needs root and /dev/fuse");
+    }
+    let home = Scratch::new();
+    let Some(mut script) = script("samples.mjs", &home) else { return };
+    run(&mut script);
+}
+
+#[test]
+fn outages_appear_live_in_a_browser() {
+    let home = Scratch::new();
+    let Some(mut script) = script("outages.mjs", &home) else { return };
+    let Some(nodes) = serving_nodes::<3>() else { return };
+    let daemons = cluster::form(&nodes);
+    let ann = Person::new("ann").invited(&nodes[0], "--yes --role admin --names *");
+    let console = Console::unopened(ann.coffer_command("console"));
+    script.arg(&console.link).args([console.pid(), daemons[2].pid()].map(|pid| pid.to_string()));
+    run(script.env("COFFER_HOST", format!("unix://{}", nodes[0].socket().display())));
+}
+
+/// Builds the command for a script, or reports a skip if a program is unavailable.
+fn script(name: &str, home: &Scratch) -> Option<Command> {
+    let modules = packages::npm("playwright", &["playwright-core@1.66.1", "axe-core@4.14.1"]);
+    let chromium =
+        packages::debian_program("chromium", &["chromium", "fonts-inter", "fonts-dejavu-core"]);
+    let Some((modules, chromium)) = modules.zip(chromium) else {
+        skipped("needs Node.js, npm's playwright-core and axe-core, and Debian's chromium");
+        return None;
+    };
+    let mut node = clean(Path::new("node"));
+    node.arg(binaries::source_tree().join("tests/tests/system/console/browser").join(name));
+    node.env("NODE_PATH", modules.join("node_modules")).env("CHROMIUM_ROOT", chromium);
+    node.env("PROGRAM", binaries::coffer());
+    node.envs(["HOME", "XDG_RUNTIME_DIR"].map(|name| (name, home.folder())));
+    Some(node)
+}
+
+#[track_caller]
+fn run(script: &mut Command) {
+    let run = Run::of(script, b"");
+    println!("{}", run.stdout);
+    assert_eq!(run.code, Some(0), "{}", run.stderr);
+}
