@@ -149,3 +149,72 @@ document.addEventListener("click", ({ target }) => {
   const button = target.closest("[data-copy]");
   if (button) copy(button, button.parentElement.querySelector("code, pre").textContent);
 });
+
+// Typing and revealing values
+
+const GONE = "The console is not running. Start it again with: coffer console";
+const isConsole = async () => !!(await proof) && (await proof) === (await fetchProof());
+
+for (const field of document.querySelectorAll("textarea[name=value]")) {
+  // The back/forward cache would keep the text.
+  addEventListener("pagehide", () => (field.value = ""));
+  // A typed value must not go to another program that has taken over the port.
+  field.form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    if (await isConsole()) field.form.submit();
+    else document.getElementById("announcer").textContent = GONE;
+  });
+}
+
+// Returns the element that holds the value, or throws an error for the user to read.
+async function readValue(form, button) {
+  if (!(await isConsole())) throw new Error(GONE);
+  const body = new URLSearchParams(new FormData(form, button));
+  const response = await fetch(form.action, { method: "POST", body });
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const value = page.querySelector(".revealed");
+  if (!value) throw new Error((page.querySelector("main p") ?? page.body).textContent);
+  return value;
+}
+
+for (const form of document.querySelectorAll("[data-reveal]")) {
+  const [label, copyButton, output, status] =
+    ["button span", "[name=whole]", "[data-output]", "[role=status]"]
+      .map((selector) => form.querySelector(selector));
+  const [mask, hint] = [output.firstElementChild, status.textContent];
+  let timer, reading;
+  const hide = () => {
+    clearTimeout(timer);
+    reading = null;
+    if (output.contains(document.activeElement)) label.parentElement.focus();
+    output.replaceChildren(mask);
+    [label.textContent, status.textContent, status.className] = ["Reveal", hint, ""];
+  };
+  const show = (value) => {
+    const { version, seconds } = value.dataset;
+    output.replaceChildren(value);
+    label.textContent = "Hide";
+    status.textContent = `Version ${version} is shown for ${seconds} seconds.`;
+    timer = setTimeout(hide, seconds * 1000);
+  };
+  const copyUnseen = async (value) => {
+    await navigator.clipboard.writeText(value.querySelector("code").textContent);
+    const encoding = value.querySelector("[data-base64]") ? " as Base64" : "";
+    status.textContent = `Copied version ${value.dataset.version}${encoding}.`;
+  };
+  copyButton.hidden = false;
+  addEventListener("pagehide", hide);
+  form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    const [isCopy, wasShown] = [event.submitter === copyButton, !mask.isConnected];
+    hide();
+    if (wasShown && !isCopy) return;
+    const mine = (reading = readValue(form, event.submitter));
+    try {
+      const value = await mine;
+      if (mine === reading) await (isCopy ? copyUnseen : show)(value);
+    } catch (error) {
+      [status.textContent, status.className] = [error.message, "danger"];
+    }
+  });
+}

@@ -1,7 +1,29 @@
-use axum::Router;
+//! One secret or config, and the actions on it.
 
+mod activate;
+mod content;
+mod create;
+mod detail;
+mod reveal;
+mod rotate;
+mod target;
+
+use axum::Router;
+use axum::routing::{get, post};
+
+use self::target::Kind;
 use crate::cluster::Cluster;
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
+        .route("/secret", get(|cluster, query| detail::show(Kind::Secret, cluster, query)))
+        .route("/config", get(|cluster, query| detail::show(Kind::Config, cluster, query)))
+        .route("/live-value", get(detail::feed))
+        .route("/new", get(create::show).post(create::submit))
+        .route("/rotate", get(rotate::show).post(rotate::submit))
+        .route("/start-round", post(rotate::start_round))
+        .route("/activate", get(activate::show).post(activate::submit))
+        .route("/version", get(activate::show_version))
+        .route("/undelete-version", post(activate::undelete))
+        .route("/reveal", post(reveal::submit))
 }

@@ -1,0 +1,145 @@
+//! Activates or undeletes one version. Rolling back and aborting a canary also activate a version
+//! by its number, so repeating them does no harm.
+
+use askama::Template;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use coffer_core::kv::path_of;
+use coffer_proto::v1;
+use coffer_proto::v1::kv_client::KvClient;
+use serde::Deserialize;
+use tonic::Status;
+
+use super::target::{DELETED, Kind, Target, call_for, find_version, has_label, running_canary};
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::{Form, Query};
+use crate::page::Page;
+use crate::show::Moment;
+
+#[derive(Deserialize)]
+pub(super) struct VersionForm {
+    #[serde(flatten)]
+    target: Target,
+    version: u32,
+    canaries: Option<u8>,
+}
+
+/// The purpose of a version's page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Intent {
+    View,
+    Undelete,
+    Activate,
+    RollBack,
+    AbortCanary,
+}
+
+#[derive(Template)]
+#[template(path = "value/version.html")]
+struct VersionPage<'a> {
+    target: Target,
+    title: String,
+    intent: Intent,
+    number: u32,
+    current: u32,
+    created: Moment,
+    canary: Option<u32>,
+    can_start_canary: bool,
+    /// The cause, if this version failed its canary.
+    failure: Option<&'a str>,
+    error: Option<&'a ConsoleError>,
+}
+
+pub(super) async fn show(
+    State(cluster): State<Cluster>,
+    Query(form): Query<VersionForm>,
+) -> Result<Page, ConsoleError> {
+    page(&cluster, &form, Intent::Activate, None).await
+}
+
+pub(super) async fn show_version(
+    State(cluster): State<Cluster>,
+    Query(form): Query<VersionForm>,
+) -> Result<Page, ConsoleError> {
+    page(&cluster, &form, Intent::View, None).await
+}
+
+pub(super) async fn submit(
+    State(cluster): State<Cluster>,
+    Form(form): Form<VersionForm>,
+) -> Response {
+    let (reference, version) = (form.target.name.clone(), form.version.to_string());
+    let request = v1::ActivateValuesRequest {
+        values: vec![v1::ActivateValue { reference, version }],
+        canary: form.canaries.unwrap_or(0).into(),
+    };
+    let result = call_for!(cluster, form.target.kind, activate(request));
+    finish(&cluster, &form, Intent::Activate, result.err()).await
+}
+
+pub(super) async fn undelete(
+    State(cluster): State<Cluster>,
+    Form(form): Form<VersionForm>,
+) -> Response {
+    if form.target.kind != Kind::Secret {
+        return ConsoleError::invalid("Only secrets have deleted versions.").into_response();
+    }
+    let request = v1::KvMarkRequest {
+        path: path_of(&form.target.name),
+        mark: v1::KvMark::Undelete.into(),
+        versions: vec![form.version],
+    };
+    let result = call!(cluster, KvClient::mark(request)).await;
+    finish(&cluster, &form, Intent::View, result.err()).await
+}
+
+async fn finish(
+    cluster: &Cluster,
+    form: &VersionForm,
+    intent: Intent,
+    error: Option<ConsoleError>,
+) -> Response {
+    let Some(error) = error else { return form.target.redirect() };
+    match page(cluster, form, intent, Some(&error)).await {
+        Ok(page) => page.with_status(error.status).into_response(),
+        Err(_) => error.into_response(),
+    }
+}
+
+async fn page(
+    cluster: &Cluster,
+    form: &VersionForm,
+    requested: Intent,
+    error: Option<&ConsoleError>,
+) -> Result<Page, ConsoleError> {
+    let (value, number) = (form.target.inspect(cluster).await?, form.version);
+    let (target, canary) = (Target::of(form.target.kind, &value), running_canary(&value));
+    let missing = || Status::not_found(format!("{} has no version {number}.", target.name));
+    let version = find_version(&value, number).ok_or_else(missing)?;
+    let (intent, title) = if has_label(version, DELETED) {
+        (Intent::Undelete, format!("Undelete version {number}"))
+    } else if requested == Intent::View || number == value.current && canary.is_none() {
+        (Intent::View, format!("Version {number}"))
+    } else if number == value.current {
+        (Intent::AbortCanary, format!("Abort the canary and keep version {number}"))
+    } else if number < value.current {
+        (Intent::RollBack, format!("Roll back to version {number}"))
+    } else {
+        (Intent::Activate, format!("Activate version {number}"))
+    };
+    let failed = value.canary.as_ref().filter(|one| one.version == number && one.state == "failed");
+    let body = VersionPage {
+        target,
+        title,
+        intent,
+        number,
+        current: value.current,
+        created: Moment::new(cluster.now(), version.created_at),
+        canary,
+        can_start_canary: canary.is_none() && has_label(version, "pending"),
+        failure: failed.map(|canary| canary.reason.as_str()),
+        error,
+    };
+    Ok(form.target.kind.page(&format!("{} of {}", body.title, body.target.name), &body))
+}

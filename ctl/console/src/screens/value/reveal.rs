@@ -1,0 +1,107 @@
+//! The only response that contains a value. The cluster audits the read.
+
+use askama::Template;
+use axum::extract::State;
+use axum::http::header::REFRESH;
+use axum::response::{IntoResponse, Response};
+use coffer_core::keys::seal::Plaintext;
+use coffer_core::secret::fields;
+use coffer_proto::v1;
+use coffer_proto::v1::secrets_client::SecretsClient;
+use data_encoding::BASE64;
+use serde::Deserialize;
+use tonic::Status;
+
+use super::target::{Kind, Target, find_version, incomplete};
+use crate::cluster::{Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Form;
+
+/// The time until a value is hidden again.
+const SHOWN_SECS: u32 = 30;
+
+#[derive(Deserialize)]
+pub(super) struct RevealForm {
+    #[serde(flatten)]
+    target: Target,
+    /// The version's number, or none for the current version.
+    version: Option<u32>,
+    /// Whether an object is returned as JSON, for the clipboard, instead of field by field.
+    #[serde(default)]
+    whole: bool,
+}
+
+#[derive(Template)]
+#[template(path = "value/reveal.html")]
+struct RevealPage {
+    target: Target,
+    number: u32,
+    entries: Vec<RevealedText>,
+}
+
+/// A whole value or one of its fields.
+struct RevealedText {
+    field: String,
+    text: String,
+    is_base64: bool,
+}
+
+impl RevealedText {
+    fn new(field: String, bytes: &[u8]) -> Self {
+        let is_binary = |one: char| one.is_control() && !matches!(one, '\t' | '\n' | '\r');
+        match str::from_utf8(bytes).ok().filter(|text| !text.contains(is_binary)) {
+            Some(text) => Self { field, text: text.to_owned(), is_base64: false },
+            None => Self { field, text: BASE64.encode(bytes), is_base64: true },
+        }
+    }
+}
+
+pub(super) async fn submit(
+    State(cluster): State<Cluster>,
+    Form(form): Form<RevealForm>,
+) -> Result<Response, ConsoleError> {
+    let kind = form.target.kind;
+    let read = match kind {
+        Kind::Secret => read_secret(&cluster, &form).await?,
+        Kind::Config => read_config(&cluster, &form).await?,
+    };
+    let fields = (read.is_object && !form.whole).then(|| fields::split(&read.value).ok());
+    let entry = |(name, value): (_, Plaintext)| RevealedText::new(name, value.expose());
+    let entries = match fields.flatten().filter(|fields| !fields.is_empty()) {
+        Some(fields) => fields.into_iter().map(entry).collect(),
+        None => vec![RevealedText::new(String::new(), &read.value)],
+    };
+    let body =
+        RevealPage { target: Target { kind, name: read.name }, number: read.number, entries };
+    // Without the script, the browser shows this page, and leaves it when the time is up.
+    let refresh = format!("{SHOWN_SECS}; url={}", body.target.home());
+    Ok(([(REFRESH, refresh)], kind.page(&body.target.name, &body)).into_response())
+}
+
+async fn read_secret(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
+    let version = form.version.map(|number| number.to_string()).unwrap_or_default();
+    let values = vec![v1::ReadValue { reference: form.target.name.clone(), version }];
+    let mut response =
+        call!(cluster, SecretsClient::read(v1::ReadValuesRequest { values })).await?;
+    response.values.pop().ok_or_else(incomplete)
+}
+
+async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
+    let value = form.target.inspect(cluster).await?;
+    let name = value.spec().name.clone();
+    if form.version.is_some_and(|number| number != value.current) {
+        return Err(ConsoleError::invalid("Only the current version of a config can be read."));
+    }
+    // The cluster leaves the data out instead of refusing the call.
+    if value.data.is_empty() {
+        let text = format!("You need the 'read' permission on config {name} to see its value.");
+        return Err(Status::permission_denied(text).into());
+    }
+    Ok(v1::PlainValue {
+        name,
+        number: value.current,
+        version_index: value.version_index,
+        is_object: find_version(&value, value.current).is_some_and(|version| version.is_object),
+        value: value.data,
+    })
+}
