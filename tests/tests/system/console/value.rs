@@ -1,1 +1,185 @@
-//! Tests of the console.
+//! The page of one secret or config, and its actions.
+
+use coffer_tests::console::{Console, Response};
+use coffer_tests::vault_api::Client;
+use coffer_tests::{Node, wait_until};
+use serde_json::json;
+
+type Fields<'a> = [(&'a str, &'a str)];
+
+/// Posts a form as a browser does: with the hidden fields of the page that shows it.
+fn submit(console: &Console, page: &Response, action: &str, typed: &Fields) -> Response {
+    let form = page.body.split(&format!("action=\"{action}\"")).nth(1).expect(&page.body);
+    let inputs = form.split_once("</form>").unwrap().0.split("type=\"hidden\" name=\"").skip(1);
+    let hidden = inputs.map(|input| input.split_once("\">").unwrap().0);
+    let hidden = hidden.map(|input| input.split_once("\" value=\"").unwrap());
+    console.post(action, &hidden.chain(typed.iter().copied()).collect::<Vec<_>>())
+}
+
+/// Opens a form and submits it twice. Both requests must succeed.
+#[track_caller]
+fn double_click(console: &Console, address: &str, action: &str, typed: &Fields) {
+    let page = console.get(address);
+    for _ in 0..2 {
+        let response = submit(console, &page, action, typed);
+        assert_eq!(response.status, 303, "{}", response.text());
+    }
+}
+
+#[track_caller]
+fn assert_shows(response: &Response, status: u16, parts: &[&str]) {
+    let text = response.text();
+    assert_eq!(response.status, status, "{text}");
+    for part in parts {
+        assert!(text.contains(part), "expected {part:?} in: {text}");
+    }
+}
+
+fn run(node: &Node, line: &str) -> String {
+    node.coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok()
+}
+
+fn versions(node: &Node, name: &str) -> String {
+    run(node, &format!("secret versions --format {{{{.Version}}}}:{{{{.Labels}}}} {name}"))
+}
+
+/// Returns the address of the Roll back button on the page of the secret `db`.
+fn rollback_link(console: &Console) -> Option<String> {
+    let page = console.get("secret?name=db").body;
+    let link = page.split_once("id=\"roll-back\" href=\"")?.1.split_once('"')?.0;
+    Some(coffer_tests::console::unescape(link))
+}
+
+#[test]
+fn forms_create_rotate_and_roll_back_once() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    let new = [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
+    double_click(&console, "new?kind=secret", "new", &new);
+    assert_eq!(run(&node, "secret read db"), "one");
+    assert_shows(&console.get("secret?name=db"), 200, &["a=b c=d", "Expiry in 90 days", "3 bytes"]);
+    assert_eq!(rollback_link(&console), None);
+
+    let mut stream = console.stream("live-value?kind=secret&name=db");
+    let form = "rotate?kind=secret&name=db";
+    double_click(&console, form, "rotate", &[("value", "two\r\nlines\r\n")]);
+    assert_eq!(run(&node, "secret read db"), "two\nlines\n");
+    stream.wait_for("Roll back");
+    double_click(&console, &rollback_link(&console).unwrap(), "activate", &[]);
+    assert_eq!(versions(&node, "db"), "2:previous\n1:current\n");
+    assert_eq!(rollback_link(&console), None);
+
+    let generated = [("source", "generate"), ("length", "100"), ("delivery", "pending")];
+    double_click(&console, form, "rotate", &generated);
+    assert_eq!(versions(&node, "db"), "3:pending\n2:previous\n1:current\n");
+    double_click(&console, "activate?kind=secret&name=db&version=3", "activate", &[]);
+    assert_eq!(run(&node, "secret read db").len(), 100);
+
+    Client::socket(&node).post("coffer/delete/db", &json!({"versions": [1]})).expect(204);
+    assert_shows(&console.get("secret?name=db"), 200, &["deleted", "Undelete version 1"]);
+    double_click(&console, "version?kind=secret&name=db&version=1", "undelete-version", &[]);
+    assert_eq!(run(&node, "secret read db@1"), "one");
+}
+
+#[test]
+fn refused_forms_keep_fields_and_omit_the_value() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    let object = [("name", "shop/db"), ("source", "json"), ("value", r#"{"a":"1","b":"2"}"#)];
+    double_click(&console, "new?kind=secret", "new", &object);
+    let form = "rotate?kind=secret&name=shop/db";
+    let old = console.get(form);
+    assert_eq!(submit(&console, &old, "rotate", &[("field", "a"), ("value", "hush")]).status, 303);
+    let (fresh, new) = (console.get(form), console.get("new?kind=secret"));
+    let refusals: [(_, _, &Fields, _, _); 7] = [
+        (&old, "rotate", &[("field", "b")], 409, "changed after you opened"),
+        (&fresh, "rotate", &[], 400, "Name the field"),
+        (&fresh, "rotate", &[("field", "a")], 409, "already has this value"),
+        (&fresh, "rotate", &[("source", "json")], 400, "not a valid JSON object"),
+        (&new, "new", &[("name", "x"), ("source", "generate")], 400, "would be ignored"),
+        (&new, "new", &[("name", "x"), ("expires", "later")], 400, "Enter an expiry"),
+        (&new, "new", &[("name", "shop/db")], 409, "shop/db"),
+    ];
+    for (page, action, fields, status, message) in refusals {
+        let response = submit(&console, page, action, &[fields, &[("value", "hush")]].concat());
+        assert_shows(&response, status, &[message]);
+        assert!(
+            response.body.contains("<textarea") && !response.body.contains("hush"),
+            "{message}"
+        );
+    }
+    let huge = [("name", "x"), ("source", "generate"), ("length", "99999999999")];
+    assert_shows(&submit(&console, &new, "new", &huge), 400, &["from 8 to 1024"]);
+    double_click(&console, form, "rotate", &[("source", "json"), ("value", r#"{"c":3}"#)]);
+    assert_eq!(run(&node, "secret read shop/db").trim(), r#"{"a":"hush","b":"2","c":3}"#);
+
+    let template = [("name", "conf"), ("template_driver", "golang"), ("value", "{{.Task.ID}}")];
+    double_click(&console, "new?kind=config", "new", &template);
+    let form = console.get("rotate?kind=config&name=conf");
+    assert_shows(&submit(&console, &form, "rotate", &[("value", "{{")]), 400, &["template"]);
+    assert_eq!(submit(&console, &form, "rotate", &[("value", "x\r\n")]).status, 303);
+    assert_shows(&console.get("config?name=conf"), 200, &["Template golang", "2 bytes"]);
+}
+
+#[test]
+fn canaries_and_rounds_work_as_in_the_cli() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    node.secret("db", b"one");
+    run(&node, "secret rotate db --generate");
+    node.service("web", &["db"], "echo up; exec sleep 1000");
+    run(&node, "service update -d --update-monitor 1h web");
+    wait_until("the holder is shown", || console.get("secret?name=db").text().contains("1 of 1"));
+    let canary = [("value", "three"), ("delivery", "canary"), ("canaries", "2")];
+    double_click(&console, "rotate?kind=secret&name=db", "rotate", &canary);
+    assert_eq!(versions(&node, "db"), "3:pending,canary=2\n2:current\n1:previous\n");
+    double_click(&console, &rollback_link(&console).unwrap(), "activate", &[]);
+    assert_eq!(versions(&node, "db"), "3:pending\n2:current\n1:previous\n");
+    assert!(node.coffer(&["secret", "rollback", "db"]).stderr.contains("already rolled back"));
+    assert_eq!(rollback_link(&console), None);
+    let form = console.get("activate?kind=secret&name=db&version=3");
+    assert_eq!(submit(&console, &form, "activate", &[("canaries", "1")]).status, 303);
+    assert_shows(&console.get("secret?name=db"), 200, &["Abort canary", "pending canary"]);
+
+    run(&node, "secret create key --generate --rotate-every 30d");
+    let form = console.get("rotate?kind=secret&name=key");
+    let generated = submit(&console, &form, "rotate", &[("source", "generate")]);
+    assert_shows(&generated, 400, &["has a schedule"]);
+    assert_eq!(submit(&console, &form, "start-round", &[]).status, 303);
+    console.stream("live-value?kind=secret&name=key").wait_for("Last round");
+    assert_eq!(submit(&console, &form, "start-round", &[]).status, 303);
+    let page = console.get("secret?name=key");
+    assert_shows(&page, 200, &["Every 30d", "Next round in", "Version 2 current"]);
+}
+
+#[test]
+fn values_leave_only_by_an_audited_post() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    node.secret("db", b"\n<b>hush\r\n");
+    node.coffer_reading(&["secret", "rotate", "db", "-"], b"\0\xff").assert_ok();
+    node.coffer_reading(&["secret", "create", "--json", "o", "-"], br#"{"k":"hush"}"#).assert_ok();
+    node.coffer_reading(&["config", "create", "conf", "-"], b"hush").assert_ok();
+    assert_eq!(console.get("reveal?kind=secret&name=db").status, 405);
+    for (address, shown) in [
+        ("version?kind=secret&name=db&version=1", "<code>\n&#60;b&#62;hush&#13;\n</code>"),
+        ("secret?name=db", "<code>AP8=</code>"),
+        ("secret?name=o", "<code>hush</code>"),
+        ("config?name=conf", "<code>hush</code>"),
+    ] {
+        let page = console.get(address);
+        assert!(!page.body.contains("hush") && !page.body.contains(shown), "{address}");
+        let revealed = submit(&console, &page, "reveal", &[]);
+        assert!(revealed.body.contains(shown), "{address}: {}", revealed.body);
+        assert!(revealed.header("refresh").unwrap().starts_with("30; url="));
+    }
+    let whole = console.post("reveal", &[("kind", "secret"), ("name", "o"), ("whole", "true")]);
+    assert_shows(&whole, 200, &[r#"{"k":"hush"}"#]);
+    wait_until("the read is audited", || {
+        run(&node, "audit tail --object db").contains("Secrets/Read")
+    });
+}
