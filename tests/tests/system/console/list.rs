@@ -1,1 +1,134 @@
-//! Tests of the console.
+//! The lists of secrets and configs: folders, search, paging and the trash.
+
+mod speed;
+
+use coffer_tests::cluster;
+use coffer_tests::console::{Console, unescape};
+use coffer_tests::node::Node;
+use coffer_tests::wire::{Wire, field, number};
+
+use crate::access::people::{Person, as_root, serving_nodes};
+
+/// Creates secrets in one call. Each has two labels.
+fn fill(node: &Node, names: impl Iterator<Item = String>) {
+    let label = |key: &[u8], value: &[u8]| field(2, &[field(1, key), field(2, value)].concat());
+    let labels = [label(b"env", b"production"), label(b"owner", b"platform")].concat();
+    let values = names.flat_map(|name| {
+        let spec = [field(1, name.as_bytes()), labels.clone()].concat();
+        field(1, &[field(1, &spec), field(2, &[b'x'; 64])].concat())
+    });
+    Wire::of(node).call("/coffer.v1.Secrets/Create", values.collect()).unwrap();
+}
+
+/// Returns the value of each attribute that `start`, such as `href=`, introduces.
+fn attributes(html: &str, start: &str) -> Vec<String> {
+    html.split(start).skip(1).map(|rest| unescape(rest.split('"').nth(1).unwrap())).collect()
+}
+
+/// Returns the full names of the folders and objects on all pages of a list.
+fn names(console: &Console, path: &str) -> Vec<String> {
+    let page = console.get(path);
+    assert_eq!(page.status, 200, "{path}: {}", page.text());
+    let links = attributes(&page.body, r#"class="name" href="#);
+    assert!(links.len() <= 50, "{path} has {} rows", links.len());
+    let own = links.iter().map(|link| link.split_once('=').unwrap().1.to_owned());
+    let next = attributes(&page.body, r#"rel="next" href="#);
+    own.chain(next.iter().flat_map(|next| names(console, next))).collect()
+}
+
+#[track_caller]
+fn assert_shows(console: &Console, path: &str, wanted: &str) {
+    let text = console.get(path).text();
+    assert!(text.contains(wanted), "{path} lacks {wanted:?}: {text}");
+}
+
+#[test]
+fn pages_list_every_entry_exactly_once() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    assert_shows(&console, "secrets", "No secrets yet");
+    assert_shows(&console, "configs", "No configs yet");
+    let series = |pattern: &str| -> Vec<_> {
+        (100..160).map(|at| pattern.replace('#', &at.to_string())).collect()
+    };
+    fill(&node, ["A#", "f#/one", "f#/two", "z/#", "z/#/x"].into_iter().flat_map(series));
+    let top = [series("f#/"), vec!["z/".to_owned()], series("A#")].concat();
+    assert_eq!(names(&console, "secrets"), top);
+    let mut mixed = names(&console, "secrets?folder=z");
+    mixed.sort_by_key(String::len);
+    assert_eq!(mixed, [series("z/#"), series("z/#/")].concat());
+    assert_eq!(names(&console, "secrets?q=TWO"), series("f#/two"));
+    assert_shows(&console, "secrets?folder=z/100/", "Secrets / z / 100 ");
+    let missing = console.get("secrets?folder=call-this-number").text();
+    assert!(missing.contains("Nothing here") && !missing.contains("this-number"), "{missing}");
+    assert_shows(&console, "secrets?q=a+b+c+d+e+f+g+h+i", "at most 8 words");
+}
+
+#[test]
+fn folders_and_searches_respect_rights_through_a_follower() {
+    let Some(nodes) = serving_nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let [leader, follower] = &nodes;
+    fill(
+        leader,
+        ["bank/db", "prod/bank/db", "prod/shop/DB", "prod/Ärger"].map(String::from).into_iter(),
+    );
+    as_root(leader, "secret create token --generate -l a=1 -l b -l c -l Team=Red --expires 3d");
+    as_root(leader, "secret create session --generate --rotate-every 7d");
+    leader.coffer_reading(&["config", "create", "etc/site", "-"], b"contents").succeeded();
+    let ann = Person::new("ann").invited(follower, "");
+    as_root(leader, "access grant ann developer prod/shop/* --yes");
+    let (root, tenant) = (Console::start(follower), Console::run(ann.coffer_command("console")));
+    for (path, all, own) in [
+        ("secrets", "bank/ prod/ session token", "prod/"),
+        ("secrets?folder=prod/", "prod/bank/ prod/shop/ prod/%C3%84rger", "prod/shop/"),
+        ("secrets?folder=bank/", "bank/db", ""),
+        ("secrets?q=db", "bank/db prod/bank/db prod/shop/DB", "prod/shop/DB"),
+        ("secrets?q=platform+shop", "prod/shop/DB", "prod/shop/DB"),
+        ("secrets?q=%C3%A4rger", "prod/%C3%84rger", ""),
+        ("secrets?q=team%3Dred", "token", ""),
+        ("secrets?expires=30d", "token", ""),
+        ("secrets?expires=past", "", ""),
+        ("configs", "etc/", ""),
+        ("configs?q=SITE", "etc/site", ""),
+        ("configs?q=contents", "", ""),
+    ] {
+        assert_eq!([&root, &tenant].map(|one| names(one, path).join(" ")), [all, own], "{path}");
+    }
+    for cell in ["token Team=Red a=1 b +1 more 1 ", "in 3 days", "in 7 days"] {
+        assert_shows(&root, "secrets", cell);
+    }
+    assert_eq!(as_root(follower, "secret ls -f search=RED --format {{.Name}}"), "token");
+    for (is_brief, has_value) in [(0, true), (1, false)] {
+        let listed = Wire::of(follower).call("/coffer.v1.Configs/List", number(371, is_brief));
+        assert_eq!(String::from_utf8_lossy(&listed.unwrap()).contains("contents"), has_value);
+    }
+
+    let id = leader.secret("foreign", b"x");
+    as_root(leader, "secret rm foreign");
+    assert_shows(&tenant, "deleted", "The trash is empty");
+    let refused = tenant.post("undelete", &[("id", &id)]);
+    assert!(refused.status == 404 && !refused.body.contains("foreign"), "{refused:?}");
+}
+
+#[test]
+fn undelete_restores_the_chosen_secret_once() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    let [older, newer, _] = ["db", "db", "other"].map(|name| {
+        let id = node.secret(name, b"x");
+        as_root(&node, &format!("secret rm {name}"));
+        id
+    });
+    let offered = attributes(&console.get("deleted?q=DB").body, r#"name="id" value="#);
+    assert_eq!(offered, [older.as_str(), newer.as_str()]);
+    for _ in 0..2 {
+        let done = console.post("undelete", &[("id", &older)]);
+        assert_eq!((done.status, done.header("location")), (303, Some("secret?name=db")));
+    }
+    let refused = console.post("undelete", &[("id", &newer)]).text();
+    assert!(refused.contains("Name in use") && refused.contains("coffer secret mv"), "{refused}");
+    assert_eq!(as_root(&node, "secret ls -q"), older);
+}

@@ -1,0 +1,109 @@
+//! Times every kind of page on a cluster with many secrets and a long audit log.
+//!
+//! `.ci/long console` sets `COFFER_CONSOLE_SECRETS` and enforces the time limit. Without it, a small
+//! run checks only that every page loads and that its size is bounded.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use coffer_tests::console::Console;
+use coffer_tests::node::Node;
+use coffer_tests::wire::{Wire, field};
+
+use super::{attributes, fill};
+use crate::access::people::{Person, serving_nodes, words};
+
+const LOAD_TIME_MAX: Duration = Duration::from_millis(300);
+const PAGE_BYTES_MAX: usize = 256 << 10;
+const BATCH: usize = 500;
+
+/// The pages where the crawl starts. A search without matches is the slowest.
+const FIRST_PAGES: [&str; 10] = [
+    "overview",
+    "secrets?folder=prod/flat/",
+    "secrets?folder=prod/apps/",
+    "secrets?q=password",
+    "secrets?q=production+absent",
+    "secrets?expires=past",
+    "secret?name=shop-db",
+    "secret?name=shop-0",
+    "audit?object=shop-0",
+    "audit?object=absent",
+];
+
+#[test]
+fn every_page_loads_with_many_secrets() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let count = std::env::var("COFFER_CONSOLE_SECRETS").ok().map(|text| text.parse().unwrap());
+    let ann = Person::new("ann").invited(&node, "");
+    populate(&node, count.unwrap_or(BATCH));
+    ann.coffer("access request reader bank-* --for 1h --reason incident").succeeded();
+    let mut slow = Vec::new();
+    for (who, console) in
+        [("root", Console::start(&node)), ("tenant", Console::run(ann.coffer_command("console")))]
+    {
+        for (path, status, took) in crawl(&console, if count.is_some() { 5 } else { 1 }) {
+            let line = format!("{:>5} ms  {status}  {who:<6}  {path}", took.as_millis());
+            assert!(status == 200 || status == 403 && who == "tenant", "{line}");
+            println!("{line}");
+            slow.extend((took > LOAD_TIME_MAX).then_some(line));
+        }
+    }
+    assert!(count.is_none() || slow.is_empty(), "slower than {LOAD_TIME_MAX:?}: {slow:#?}");
+}
+
+/// Creates one object of each kind, then `count` secrets and as many audit records. The tenant's
+/// bindings cover all of them, which is its worst case.
+fn populate(node: &Node, count: usize) {
+    for line in [
+        "access grant ann developer prod/* --yes",
+        "access grant ann developer shop-* --yes",
+        "secret create shop-db --generate --expires 90d",
+        "secret rotate shop-db --generate",
+        "secret create shop-old --generate",
+        "secret rm shop-old",
+        "volume create shop-files --secret shop-db",
+    ] {
+        node.coffer(&words(line)).succeeded();
+    }
+    node.coffer_reading(&["config", "create", "shop-site", "-"], b"x").succeeded();
+    node.service("shop-web", &["shop-db"], "exec sleep 3600");
+    let name = |at: usize| match at % 3 {
+        0 => format!("shop-{at}"),
+        1 => format!("prod/flat/api-key-{at}"),
+        _ => format!("prod/apps/app-{at}/db-password"),
+    };
+    for first in (0..count).step_by(BATCH) {
+        fill(node, (first..count).take(BATCH).map(name));
+    }
+    let wire = Wire::of(node);
+    for at in 0..count {
+        wire.call("/coffer.v1.Secrets/Inspect", field(1, name(at).as_bytes())).unwrap();
+    }
+}
+
+/// Follows one link for each combination of path and parameter names. Returns each page's address,
+/// status and slowest load.
+fn crawl(console: &Console, loads: usize) -> Vec<(String, u16, Duration)> {
+    let mut open = VecDeque::from(FIRST_PAGES.map(String::from));
+    let (mut seen, mut results) = (BTreeSet::new(), Vec::new());
+    while let Some(path) = open.pop_front() {
+        let load = |_| {
+            let start = Instant::now();
+            (console.get(&path), start.elapsed())
+        };
+        let (page, took) = (0..loads).map(load).max_by_key(|(_, took)| *took).unwrap();
+        assert!(page.body.len() <= PAGE_BYTES_MAX, "{path} has {} bytes", page.body.len());
+        assert!(!page.body.contains("Cluster unavailable"), "{path}: {}", page.text());
+        for link in attributes(&page.body, " href=") {
+            let link = link.split('#').next().unwrap();
+            let shape: String = link.split('&').filter_map(|pair| pair.split('=').next()).collect();
+            if !link.is_empty() && seen.insert(shape) {
+                open.push_back(link.to_owned());
+            }
+        }
+        results.push((path, page.status, took));
+    }
+    results
+}
