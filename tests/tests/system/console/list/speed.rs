@@ -16,6 +16,7 @@ use crate::access::people::{Person, serving_nodes, words};
 const LOAD_TIME_MAX: Duration = Duration::from_millis(300);
 const PAGE_BYTES_MAX: usize = 256 << 10;
 const BATCH: usize = 500;
+const UNKNOWN_OBJECT: &str = "audit?object=absent";
 
 /// The pages where the crawl starts. A search without matches is the slowest.
 const FIRST_PAGES: [&str; 10] = [
@@ -28,7 +29,7 @@ const FIRST_PAGES: [&str; 10] = [
     "secret?name=shop-db",
     "secret?name=shop-0",
     "audit?object=shop-0",
-    "audit?object=absent",
+    UNKNOWN_OBJECT,
 ];
 
 #[test]
@@ -39,18 +40,20 @@ fn every_page_loads_with_many_secrets() {
     let ann = Person::new("ann").invited(&node, "");
     populate(&node, count.unwrap_or(BATCH));
     ann.coffer("access request reader bank-* --for 1h --reason incident").succeeded();
-    let mut slow = Vec::new();
+    let mut failed = Vec::new();
     for (who, console) in
         [("root", Console::start(&node)), ("tenant", Console::run(ann.coffer_command("console")))]
     {
         for (path, status, took) in crawl(&console, if count.is_some() { 5 } else { 1 }) {
             let line = format!("{:>5} ms  {status}  {who:<6}  {path}", took.as_millis());
-            assert!(status == 200 || status == 403 && who == "tenant", "{line}");
             println!("{line}");
-            slow.extend((took > LOAD_TIME_MAX).then_some(line));
+            let expected = if path == UNKNOWN_OBJECT { 404 } else { 200 };
+            let is_loaded = status == expected || status == 403 && who == "tenant";
+            let is_slow = count.is_some() && took > LOAD_TIME_MAX;
+            failed.extend((!is_loaded || is_slow).then_some(line));
         }
     }
-    assert!(count.is_none() || slow.is_empty(), "slower than {LOAD_TIME_MAX:?}: {slow:#?}");
+    assert!(failed.is_empty(), "failed, or slower than {LOAD_TIME_MAX:?}: {failed:#?}");
 }
 
 /// Creates one object of each kind, then `count` secrets and as many audit records. The tenant's
