@@ -24,8 +24,9 @@ const SHOWN_SECS: u32 = 30;
 pub(super) struct RevealForm {
     #[serde(flatten)]
     target: Target,
-    /// The version's number, or none for the current version.
-    version: Option<u32>,
+    /// The version's number, or empty for the current version.
+    #[serde(default)]
+    version: String,
     /// Whether an object is returned as JSON, for the clipboard, instead of field by field.
     #[serde(default)]
     whole: bool,
@@ -79,7 +80,7 @@ pub(super) async fn submit(
 }
 
 async fn read_secret(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
-    let version = form.version.map(|number| number.to_string()).unwrap_or_default();
+    let version = form.version.clone();
     let values = vec![v1::ReadValue { reference: form.target.name.clone(), version }];
     let mut response =
         call!(cluster, SecretsClient::read(v1::ReadValuesRequest { values })).await?;
@@ -89,7 +90,7 @@ async fn read_secret(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
 async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainValue, ConsoleError> {
     let value = form.target.inspect(cluster).await?;
     let name = value.spec().name.clone();
-    if form.version.is_some_and(|number| number != value.current) {
+    if !form.version.is_empty() && form.version != value.current.to_string() {
         return Err(ConsoleError::invalid("Only the current version of a config can be read."));
     }
     // The cluster leaves the data out instead of refusing the call.
