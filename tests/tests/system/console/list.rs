@@ -96,7 +96,7 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     ] {
         assert_eq!([&root, &tenant].map(|one| names(one, path).join(" ")), [all, own], "{path}");
     }
-    for cell in ["token Team=Red a=1 b +1 more 1 ", "in 3 days", "in 7 days"] {
+    for cell in ["token Team=Red a=1 b +1 more 1 ", "Soon in 3 days", "in 7 days"] {
         assert_shows(&root, "secrets", cell);
     }
     assert_eq!(as_root(follower, "secret ls -f search=RED --format {{.Name}}"), "token");
@@ -104,6 +104,10 @@ fn folders_and_searches_respect_rights_through_a_follower() {
         let listed = Wire::of(follower).call("/coffer.v1.Configs/List", number(371, is_brief));
         assert_eq!(String::from_utf8_lossy(&listed.unwrap()).contains("contents"), has_value);
     }
+
+    as_root(leader, "secret rm session");
+    leader.coffer(&["secret", "undelete", "session"]).succeeded();
+    assert_shows(&root, "secrets?q=session", "Paused");
 
     let id = leader.secret("foreign", b"x");
     as_root(leader, "secret rm foreign");
