@@ -76,6 +76,16 @@ const fetchProof = () =>
   fetch("proof").then((response) => response.headers.get("Coffer-Console"), () => null);
 let proof, source, watchdog, retry;
 let attempt = 0;
+let isGone = false;
+
+// Nothing more may be sent to that port, neither the cookie nor a value typed into a form.
+for (const type of ["click", "submit"]) {
+  addEventListener(type, (event) => {
+    if (!isGone || (type === "click" && !event.target.closest("a"))) return;
+    event.preventDefault();
+    event.stopPropagation();
+  }, { capture: true });
+}
 
 function disconnect() {
   attempt += 1;
@@ -98,12 +108,14 @@ function expectEvent() {
 }
 
 async function connect() {
+  if (isGone) return;
   const mine = attempt;
   const isFirst = !proof;
   proof ??= fetchProof();
   const [expected, found] = await Promise.all([proof, isFirst ? proof : fetchProof()]);
-  if (mine !== attempt || document.hidden || !expected) return;
-  if (found !== expected) return reconnect();
+  if (mine !== attempt || document.hidden) return;
+  isGone = !expected || found !== expected;
+  if (isGone) return;
   source = new EventSource(document.body.dataset.feed);
   source.addEventListener("error", reconnect);
   source.addEventListener("ping", expectEvent);

@@ -1,5 +1,8 @@
 // Watches an empty cluster of three managers while a manager, the login and the console fail.
 
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer } from 'node:http';
 import { appearsLive, audit, browse, coffer, open, sees } from './session.mjs';
 import { setTimeout } from 'node:timers/promises';
 
@@ -36,9 +39,44 @@ async function expiredLoginAppears(page) {
   await audit(page, 'logged out');
 }
 
+/** Headless Chromium never hides a tab by itself. */
+function setHidden(page, value) {
+  return page.evaluate((value) => {
+    Object.defineProperty(document, 'hidden', { value, configurable: true });
+    document.dispatchEvent(new Event('visibilitychange'));
+  }, value);
+}
+
+async function hiddenTabClosesItsStreamAndCatchesUp(page) {
+  await Promise.all([page.waitForEvent('requestfailed'), setHidden(page, true)]);
+  await sees(page, '.stale #connection', 'Connecting');
+  coffer('secret create late --generate');
+  await setHidden(page, false);
+  await sees(page, 'body:not(.stale) #counts', 'Secrets 1');
+}
+
+async function nextOwnerOfThePortIsIgnored(page) {
+  const paths = [];
+  const server = createServer((request, response) => {
+    paths.push(request.url.split('/').pop());
+    response.end();
+  }).unref();
+  await setHidden(page, true);
+  process.kill(consolePid, 'SIGKILL');
+  while (!server.listening) {
+    await once(server.listen(new URL(link).port, '127.0.0.1'), 'listening').catch(() => {});
+  }
+  await Promise.all([page.waitForResponse('**/proof'), setHidden(page, false)]);
+  await sees(page, '.stale #banner', 'The console is not responding');
+  await page.click('a.brand');
+  assert.deepEqual(paths, ['proof']);
+}
+
 await browse(link, [
   emptyListIsAccessible,
   killedManagerAppears,
   frozenConsoleAppearsAndRecovers,
+  hiddenTabClosesItsStreamAndCatchesUp,
   expiredLoginAppears,
+  nextOwnerOfThePortIsIgnored,
 ]);
