@@ -173,6 +173,8 @@ for (const field of document.querySelectorAll("textarea[name=value]")) {
   // A typed value must not go to another program that has taken over the port.
   field.form.addEventListener("submit", async (event) => {
     event.preventDefault();
+    // The field is hidden if the user has switched to a generated value.
+    if (!field.offsetParent) field.value = "";
     if (await isConsole()) field.form.submit();
     else document.getElementById("announcer").textContent = GONE;
   });

@@ -24,7 +24,9 @@ use crate::screens::rollout::{self, Panel};
 use crate::show::{Badge, Moment, Tone, count};
 
 /// The number of services and volumes named for each version. The panel shows the rest.
-const HOLDERS_NAMED_MAX: usize = 3;
+const HOLDERS_NAMED_MAX: usize = 2;
+/// The length at which the cluster cuts off its list of holders.
+const HOLDERS_LISTED_MAX: usize = 1_000;
 
 #[derive(Template)]
 #[template(path = "value/detail.html")]
