@@ -5,6 +5,8 @@ use coffer_tests::vault_api::Client;
 use coffer_tests::{Node, wait_until};
 use serde_json::json;
 
+use crate::access::people::{Person, serving_nodes};
+
 type Fields<'a> = [(&'a str, &'a str)];
 
 /// Posts a form as a browser does: with the hidden fields of the page that shows it.
@@ -182,4 +184,27 @@ fn values_leave_only_by_an_audited_post() {
     wait_until("the read is audited", || {
         run(&node, "audit tail --object db").contains("Secrets/Read")
     });
+}
+
+#[test]
+fn refused_actions_name_the_missing_permission() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    node.secret("db", b"hush");
+    node.coffer_reading(&["config", "create", "db", "-"], b"hush").assert_ok();
+    let auditor = Person::new("ann").invited(&node, "--role auditor --names db");
+    let console = Console::run(auditor.coffer_command("console"));
+    for (action, kind, permission) in [
+        ("reveal", "secret", "read"),
+        ("reveal", "config", "read"),
+        ("new", "secret", "write"),
+        ("rotate", "config", "write"),
+        ("activate", "secret", "write"),
+        ("undelete-version", "secret", "remove"),
+    ] {
+        let fields = [("kind", kind), ("name", "db"), ("version", "1"), ("value", "hush")];
+        let response = console.post(action, &fields);
+        assert_shows(&response, 403, &["Permission needed", permission]);
+        assert!(!response.body.contains("hush"), "{action} {kind}");
+    }
 }

@@ -109,6 +109,12 @@ fn plugin_provides_and_refreshes_secret_values() {
     plugin.set_response(json!({"Value": "e3sgbm9zdWNoIH19"}));
     let broken = node.coffer(&["secret", "rotate", "--fetch", "filled"]);
     assert!(broken.stderr.contains("there is no such function"), "{broken:?}");
+    // The console offers to fetch a value too.
+    let console = coffer_tests::console::Console::start(&node);
+    assert!(console.get("rotate?name=filled").body.contains(r#"value="driver" checked"#));
+    plugin.set_response(json!({"Value": "dHdv"}));
+    assert_eq!(console.post("rotate", &[("name", "filled"), ("source", "driver")]).status, 303);
+    drop(console);
     let refreshed =
         ["secret", "create", "--driver", "safe", "--refresh", "1s", "--template-driver", "golang"];
     plugin.set_response(json!({"Value": "b25l"}));
