@@ -287,6 +287,16 @@ impl Impostor {
         path: &str,
         message: Vec<u8>,
     ) -> Result<Vec<u8>, Status> {
+        self.open_stream(to, path, message).map(|(first, _)| first)
+    }
+
+    /// Like `first_response`, but also returns the stream, which stays open until it is dropped.
+    pub fn open_stream(
+        &self,
+        to: &Node,
+        path: &str,
+        message: Vec<u8>,
+    ) -> Result<(Vec<u8>, tonic::Streaming<Vec<u8>>), Status> {
         let mut request = Request::new(message);
         put(&mut request, &self.envelope(to));
         self.bounded(async {
@@ -296,6 +306,7 @@ impl Impostor {
             answers
                 .message()
                 .await?
+                .map(|first| (first, answers))
                 .ok_or_else(|| Status::internal("the stream ended without a response"))
         })
     }

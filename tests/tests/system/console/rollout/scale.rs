@@ -19,6 +19,8 @@ const LOAD_TIME_MAX: Duration = Duration::from_millis(300);
 
 struct Worker<'a> {
     manager: &'a Node,
+    /// The session lasts as long as its stream.
+    _session: tonic::Streaming<Vec<u8>>,
     identity: Impostor,
     session_id: String,
     secret: String,
@@ -34,9 +36,10 @@ impl<'a> Worker<'a> {
             Some(swarmkit::NodeDescription { hostname, coffer_level: 1, ..Default::default() });
         let request = swarmkit::SessionRequest { description, session_id: String::new() };
         let path = "/docker.swarmkit.v1.Dispatcher/Session";
-        let first = identity.first_response(manager, path, request.encode_to_vec()).unwrap();
+        let (first, session) =
+            identity.open_stream(manager, path, request.encode_to_vec()).unwrap();
         let session_id = swarmkit::SessionMessage::decode(first.as_slice()).unwrap().session_id;
-        Self { manager, identity, session_id, secret }
+        Self { manager, _session: session, identity, session_id, secret }
     }
 
     /// Sends a report, which also counts as a heartbeat.
