@@ -26,6 +26,8 @@ use filters::{Filters, LOGS};
 
 const PAGE_SIZE: u16 = 50;
 const HISTORY_SIZE: u16 = 5;
+/// Deployments also name the values that they use, and would crowd out the rotations.
+const HISTORY_CALLS: &str = "Secrets,Configs,Kv,Backup,canary,rotation";
 /// A manager that hangs delays every query, but must not hold up a secret's page for long.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Every node can add a notice.
@@ -118,7 +120,8 @@ impl History {
     /// Queries the two logs separately, so that frequent reads cannot hide the last change.
     async fn latest(cluster: &Cluster, kind: &str, name: &str) -> Result<Records, ConsoleError> {
         let [changes, reads] = ["changes", "reads"].map(|log| async move {
-            let filters = Filters { object: name.into(), log: log.into(), ..Filters::default() };
+            let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
+            let filters = Filters { object, log, call, ..Filters::default() };
             let mut found = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
             // Objects of other kinds may have the same name.
             found.rows.retain_mut(|record| {

@@ -103,7 +103,7 @@ pub fn service(record: &AuditRecord) -> Option<&AuditObject> {
     record.open.as_ref()?.service.as_ref()
 }
 
-pub fn objects(record: &AuditRecord) -> String {
+pub fn objects(record: &AuditRecord, separator: &str) -> String {
     let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
     let named = |one: &AuditObject| {
         let name = if one.name.is_empty() { &one.id } else { &one.name };
@@ -111,9 +111,9 @@ pub fn objects(record: &AuditRecord) -> String {
     };
     let shown: Vec<String> = shown.map(named).collect();
     match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
-        (Some(open), _) => format!("{}@{}", shown.join(","), open.version),
-        (None, 0) => shown.join(","),
-        (None, more) => format!("{} and {more} more", shown.join(",")),
+        (Some(open), _) => format!("{}@{}", shown.join(separator), open.version),
+        (None, 0) => shown.join(separator),
+        (None, more) => format!("{} and {more} more", shown.join(separator)),
     }
 }
 

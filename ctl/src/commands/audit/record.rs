@@ -29,7 +29,7 @@ pub(super) fn row(mut page: Page, record: &AuditRecord) -> Page {
     };
     let time = human::to_the_second(record.at).replace('T', " ").replace('Z', "");
     let (caller, call) = (who(record), record.call.rsplit('.').next().unwrap_or_default());
-    let line = narrow_columns(&time, &caller, call) + &objects(record);
+    let line = narrow_columns(&time, &caller, call) + &objects(record, ",");
     let has_failed = record.outcome != 0;
     let tone = if has_failed { Tone::Bad } else { Tone::Plain };
     let lines = wrap(&line, width);
@@ -72,7 +72,7 @@ fn plain(record: &AuditRecord) -> String {
         (u32::MAX, pid) if record.open.is_some() => ["-".to_owned(), pid.to_string()],
         (uid, pid) => [uid, pid].map(|number| number.to_string()),
     };
-    let mut rest = [vec![objects(record)], notes(record)].concat();
+    let mut rest = [vec![objects(record, ",")], notes(record)].concat();
     rest.retain(|text| !text.is_empty());
     let (time, call) =
         (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));

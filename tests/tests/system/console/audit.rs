@@ -32,6 +32,9 @@ fn audit_is_filtered_and_paged_newest_first() {
         let text = assert_shows(&console, page, &["/Read", "/Rotate", "/Create"]);
         assert!(!text.contains("key-08"), "{text}");
     }
+    as_root(&node, "service create -d --name web --replicas 0 --secret key-07 -- true");
+    assert_shows(&console, "audit", &["CreateService web, key-07"]);
+    assert!(!assert_shows(&console, "secret?name=key-07", &["/Rotate"]).contains("CreateService"));
     assert!(!assert_shows(&console, "audit?refused=true", &["NotFound"]).contains("key-"));
     assert!(!assert_shows(&console, "audit?log=reads", &["/Read"]).contains("/Rotate"));
     for (filter, expected) in [
