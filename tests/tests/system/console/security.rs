@@ -131,7 +131,7 @@ fn every_console_response_has_the_security_headers() {
             (200, console.get("console.js")),
             (303, console.get("")),
             (303, console.open(&link, "")),
-            (400, console.get("secret")),
+            (400, console.get("activate?version=x")),
             (403, console.send("GET /", "", "")),
             (404, console.get("missing")),
             (405, console.post("overview", &[])),

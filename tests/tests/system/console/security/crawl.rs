@@ -19,7 +19,7 @@ const ALL: &str = "reader deployer developer operator auditor admin";
 const ALL_BUT_READER: &str = "deployer developer operator auditor admin";
 /// A screen, some text on it, and the roles that can see this text with a binding on `*`.
 const SCREENS: [(&str, &str, &str); 11] = [
-    ("overview", "Leader", ALL_BUT_READER),
+    ("overview", "Manager, leader", ALL_BUT_READER),
     ("secrets", "shop-db", ALL),
     ("configs", "shop-conf", ALL),
     ("deleted", "shop-old", ALL),
@@ -29,7 +29,7 @@ const SCREENS: [(&str, &str, &str); 11] = [
     ("service?name=shop-web", "shop-db", ALL_BUT_READER),
     ("certificates", "www.shop.example", ALL_BUT_READER),
     ("access", "requester", "auditor admin"),
-    ("audit?object=secret/shop-db", "root", "operator auditor admin"),
+    ("audit?object=shop-db", "root", "operator auditor admin"),
 ];
 
 #[test]
@@ -45,8 +45,8 @@ fn screens_respect_roles_escape_markup_and_hide_values() {
 
     let root = Console::start(&node);
     let pages = crawl(&root, &[]);
-    for path in ["secrets", "access", "service?name=shop-broken"] {
-        assert!(pages[path].text().contains(MARKUP), "{path}: {}", pages[path].text());
+    for path in ["secrets", "access", "audit", "service?name=shop-broken"] {
+        assert!(pages[path].text().contains("<zq>"), "{path}: {}", pages[path].text());
     }
     inject_into_parameters(&root, &pages);
 
@@ -102,7 +102,7 @@ fn populate(node: &Node) {
         "",
     );
     wait_until("the task's error", || {
-        as_root(node, "service ps --no-trunc shop-broken").contains("Failed")
+        as_root(node, "service ps --no-trunc shop-broken").contains("Rejected")
     });
     let requester = Person::new("requester").invited(node, "--role reader --names zebra-conf");
     for team in ["shop", FOREIGN] {
@@ -142,7 +142,7 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
         for feed in attributes(&page.body, "data-feed") {
             if feed.starts_with("live-") && seen.insert(shape(&feed)) {
                 let mut stream = console.stream(&feed);
-                stream.wait_for(" id=");
+                stream.wait_for(">Live<");
                 assert_harmless(&feed, &stream.received, hidden);
             }
         }
