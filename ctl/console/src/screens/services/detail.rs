@@ -11,7 +11,7 @@ use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
 use coffer_proto::spec::Grant;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::{self, ServiceAndTasks, TaskState};
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use tonic::{Status, Streaming};
 
@@ -24,6 +24,7 @@ use crate::page::{Page, Section};
 use crate::screens::rollout::{examples, first};
 use crate::show::{Badge, Moment, Tone, url};
 
+const BACKLOG_MAX: usize = 16;
 const ROWS_MAX: usize = 100;
 /// The number of held versions in one row.
 const HELD_MAX: usize = 6;
@@ -66,7 +67,9 @@ pub(super) async fn feed(
 ) -> Result<Response, ConsoleError> {
     let changes = Box::pin(cluster.call(|channel| watch(channel, name))).await?;
     let clock = cluster.clone();
-    let fragments = changes.map(move |next| Ok(ServicePage::new(next?, clock.now()).to_string()));
+    // The manager may send faster than the page is updated, so skip to the newest message.
+    let newest = changes.ready_chunks(BACKLOG_MAX).flat_map(|mut all| stream::iter(all.pop()));
+    let fragments = newest.map(move |next| Ok(ServicePage::new(next?, clock.now()).to_string()));
     Ok(live::respond(&cluster, fragments))
 }
 
