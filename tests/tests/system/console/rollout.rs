@@ -73,6 +73,10 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
     far.kill();
     let panel = live.wait_for("its node is down");
     assert!(panel.contains("Needs attention") && panel.contains("may be incomplete"), "{panel}");
+
+    node.coffer(&words("secret update shop-db --rotate-every 30d")).succeeded();
+    node.coffer(&words("secret rotate --generate shop-db")).succeeded();
+    live.wait_for("The scheduled rotation is waiting to create the next version service old is");
 }
 
 #[test]
