@@ -72,7 +72,9 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     let [leader, follower] = &nodes;
     fill(
         leader,
-        ["bank/db", "prod/bank/db", "prod/shop/DB", "prod/Ärger"].map(String::from).into_iter(),
+        ["bank/db", "prod/bank/db", "prod/shop/DB", "prod/\u{c4}rger"]
+            .map(String::from)
+            .into_iter(),
     );
     as_root(leader, "secret create token --generate -l a=1 -l b -l c -l Team=Red --expires 3d");
     as_root(leader, "secret create session --generate --rotate-every 7d");

@@ -28,7 +28,7 @@ impl Tags {
         let tag = |(key, value): (&String, &String)| {
             let mut text = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
             if text.len() > TAG_BYTES_MAX {
-                text.replace_range(text.floor_char_boundary(TAG_BYTES_MAX).., "…");
+                text.replace_range(text.floor_char_boundary(TAG_BYTES_MAX).., "\u{2026}");
             }
             text
         };

@@ -19,7 +19,7 @@ const BATCH: usize = 500;
 const UNKNOWN_OBJECT: &str = "audit?object=absent";
 
 /// The pages where the crawl starts. A search without matches is the slowest.
-const FIRST_PAGES: [&str; 10] = [
+const FIRST_PAGES: [&str; 11] = [
     "overview",
     "secrets?folder=prod/flat/",
     "secrets?folder=prod/apps/",
@@ -29,6 +29,7 @@ const FIRST_PAGES: [&str; 10] = [
     "secret?name=shop-db",
     "secret?name=shop-0",
     "audit?object=shop-0",
+    "audit?log=reads",
     UNKNOWN_OBJECT,
 ];
 
