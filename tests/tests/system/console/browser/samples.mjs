@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createInterface } from 'node:readline';
-import { appearsLive, audit, browse, coffer, open, sees } from './session.mjs';
+import { appearsLive, audit, browse, coffer, open, plantedFaultsAreFound, sees } from './session.mjs';
 
 const SECRET = 'secret?name=db-password';
 const TYPED = 'correct <b>horse</b>';
@@ -15,7 +15,12 @@ const { HOME, PROGRAM, CONSOLE_PICTURE } = process.env;
 
 /** Follows the links to one page of each kind, so that a new screen is covered automatically. */
 async function everyScreenIsAccessible(page) {
-  const screens = new Map([['secret', SECRET], ['missing', 'missing']]);
+  const screens = new Map(Object.entries({
+    secret: SECRET,
+    volume: 'service?name=shop',
+    schedule: 'rotate?kind=secret&name=session-key',
+    missing: 'missing',
+  }));
   for (const [name, path] of screens) {
     const response = await open(page, path);
     assert.equal(response.status(), name === 'missing' ? 404 : 200, path);
@@ -42,12 +47,13 @@ async function keyboardAloneRotatesAndRollsBack(page) {
   await tabTo(page, 'textbox', /^Value/);
   await page.keyboard.type(TYPED);
   await follow(page, 'button', 'Rotate');
-  await sees(page, HEADLINE, /^(\d+) of \1 \w+ have version 4/);
+  // The fifteenth is pinned.
+  await sees(page, HEADLINE, '14 of 15 holders have version 4');
   assert.equal(coffer('secret read db-password'), TYPED);
 
   await follow(page, 'link', 'Roll back');
   await follow(page, 'button', 'Roll back to version 3');
-  await sees(page, HEADLINE, /^(\d+) of \1 \w+ have version 3/);
+  await sees(page, HEADLINE, '14 of 15 holders have version 3');
   assert.equal(coffer('secret read db-password'), before);
 }
 
@@ -61,8 +67,8 @@ async function updatesKeepTheFocusAndTheHeadline(page) {
 }
 
 async function valueIsCopiedRevealedAndHidden(page) {
-  const hasValue = async (page) => (await page.content()).includes('horse');
-  const reveal = async (page) => {
+  const hasValue = async () => (await page.content()).includes('horse');
+  const reveal = async () => {
     await page.getByRole('button', { name: 'Reveal' }).click();
     await sees(page, '.revealed code', TYPED);
   };
@@ -70,21 +76,21 @@ async function valueIsCopiedRevealedAndHidden(page) {
   await page.getByRole('button', { name: 'Copy', exact: true }).click();
   await sees(page, '[data-reveal]', /copied/i);
   assert.equal(await page.evaluate(() => navigator.clipboard.readText()), TYPED);
-  assert(!(await hasValue(page)));
+  assert(!(await hasValue()));
 
-  await reveal(page);
+  await reveal();
   await audit(page, 'revealed');
   await open(page, 'overview');
   await page.goBack({ waitUntil: 'commit' });
   await sees(page, 'h1', 'db-password');
-  assert(!(await hasValue(page)));
+  assert(!(await hasValue()));
 
   // The fake clock cannot be removed, so this step comes last.
   await page.clock.install();
   await open(page, SECRET);
-  await reveal(page);
+  await reveal();
   await page.clock.fastForward(30_000);
-  assert(!(await hasValue(page)));
+  assert(!(await hasValue()));
   assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
 }
 
@@ -144,9 +150,9 @@ async function takePicture(page) {
   coffer('service update --detach --update-monitor 1m storefront');
   await page.setViewportSize({ width: 1280, height: 800 });
   await open(page, SECRET);
-  await sees(page, HEADLINE, /^14 of 14/);
+  await sees(page, HEADLINE, /^14 of 15/);
   coffer('secret rotate db-password --generate --canary 2 --detach');
-  await sees(page, HEADLINE, /^7 of 14/);
+  await sees(page, HEADLINE, /^7 of 15/);
   const { y, height } = await page.locator('#rollout').boundingBox();
   await page.setViewportSize({ width: 1280, height: Math.round(y + height) + 18 });
   await page.screenshot({ path: CONSOLE_PICTURE, caret: 'initial' });
@@ -185,6 +191,7 @@ try {
   await browse(await linkOf(dev), CONSOLE_PICTURE ? [takePicture] : [
     keyboardAloneRotatesAndRollsBack,
     updatesKeepTheFocusAndTheHeadline,
+    plantedFaultsAreFound,
     everyScreenIsAccessible,
     failingCanaryAppearsLive,
     hostilePageGetsNothing,

@@ -118,3 +118,18 @@ export async function audit(page, name) {
   }
   await page.setViewportSize({ width: 1280, height: 800 });
 }
+
+/** Proves that the checks work, by planting one fault for each. */
+export async function plantedFaultsAreFound(page) {
+  await open(page, 'missing');
+  const before = problems.length;
+  await page.locator('main').evaluate((main) => {
+    main.insertAdjacentHTML('beforeend', '<input style="color: red">');
+    Object.assign(main.querySelector('h1').style, { color: '#222', width: '2000px' });
+  });
+  await audit(page, 'planted');
+  const found = problems.splice(before).join('\n');
+  for (const fault of [/Policy/, /label/, /1280 dark: color-contrast/, /overflow/]) {
+    assert.match(found, fault);
+  }
+}
