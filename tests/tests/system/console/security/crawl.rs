@@ -18,7 +18,7 @@ const FOREIGN: &str = "zebra";
 const ALL: &str = "reader deployer developer operator auditor admin";
 const ALL_BUT_READER: &str = "deployer developer operator auditor admin";
 /// A screen, some text on it, and the roles that can see this text with a binding on `*`.
-const SCREENS: [(&str, &str, &str); 11] = [
+const SCREENS: [(&str, &str, &str); 12] = [
     ("overview", "Manager, leader", ALL_BUT_READER),
     ("secrets", "shop-db", ALL),
     ("configs", "shop-conf", ALL),
@@ -27,6 +27,7 @@ const SCREENS: [(&str, &str, &str); 11] = [
     ("config?name=shop-conf", MARKUP, ALL),
     ("services", "shop-web", ALL_BUT_READER),
     ("service?name=shop-web", "shop-db", ALL_BUT_READER),
+    ("volumes", "shop-files", ALL_BUT_READER),
     ("certificates", "www.shop.example", ALL_BUT_READER),
     ("access", "requester", "auditor admin"),
     ("audit?object=shop-db", "root", "operator auditor admin"),
@@ -88,6 +89,7 @@ fn populate(node: &Node) {
             format!(
                 "service create -d --name {team}-web {label} -e KEY={VALUE} --secret shop-db --config {team}-conf -- sleep 600"
             ),
+            format!("volume create -d --secret shop-db {team}-files"),
             format!("cert profile create {team}-tls --dns .{team}.example"),
             format!("cert issue -o {} --profile {team}-tls www.{team}.example", out.display()),
         ] {
