@@ -225,7 +225,7 @@ fn remainder(tally: RolloutTally, is_canary: bool) -> String {
     let counts = counts.into_iter().filter(|(amount, _)| *amount > 0);
     let counts = counts.map(|(amount, state)| format!("{} {state}", number(amount)));
     let canary = is_canary.then(|| "It becomes current if the canaries stay healthy".to_owned());
-    canary.into_iter().chain(counts).collect::<Vec<_>>().join(" · ")
+    canary.into_iter().chain(counts).collect::<Vec<_>>().join(" \u{b7} ")
 }
 
 /// Reports a canary that did not pass, until a later version replaces it.
