@@ -1,7 +1,7 @@
 //! Runs a program to completion and checks its output.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 /// A finished program's exit code and output.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,6 +22,11 @@ impl Run {
         // A program that ignores its input may already have exited.
         stdin.write_all(input).ok();
         drop(stdin);
+        Self::of_child(child)
+    }
+
+    /// Like `of`, for a program that is already running.
+    pub fn of_child(child: Child) -> Self {
         let output = child.wait_with_output().expect("the program should be waitable");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let (stdout, stderr) = (text(output.stdout), without_waiting(&text(output.stderr)));

@@ -49,8 +49,7 @@ fn run_until_link(dev: &mut Command) -> String {
     while !output.contains("http://127.0.0.1:") && reader.read_line(&mut output).unwrap() > 0 {}
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     reader.read_to_string(&mut output).unwrap();
-    let exited = child.wait_with_output().unwrap();
-    assert!(exited.status.success() && exited.stderr.is_empty(), "{exited:?}");
+    Run::of_child(child).assert_ok();
     assert!(output.contains("http://127.0.0.1:"), "{output}");
     output
 }
