@@ -59,7 +59,7 @@ struct NodeRow<'a> {
 struct ExpiryRow<'a> {
     name: &'a str,
     url: String,
-    detail: String,
+    detail: &'static str,
     at: i64,
 }
 
@@ -115,22 +115,19 @@ impl Overview {
 
     fn expiries(&self) -> Vec<ExpiryRow<'_>> {
         let stored = self.summary.expiries.iter().map(|one| {
-            let kind = if one.kind == "config" { "config" } else { "secret" };
-            ExpiryRow {
-                name: &one.name,
-                url: show::url(kind, &[("name", &one.name)]),
-                detail: if one.is_certificate {
-                    format!("Certificate in a {kind}")
-                } else {
-                    "Secret".to_owned()
-                },
-                at: one.at,
-            }
+            let page = |kind| show::url(kind, &[("name", &one.name)]);
+            let (url, detail) = match (one.kind.as_str(), one.is_certificate) {
+                ("cert", _) => ("certificates".to_owned(), "Certificate issued by hand"),
+                ("config", _) => (page("config"), "Certificate in a config"),
+                (_, true) => (page("secret"), "Certificate in a secret"),
+                (_, false) => (page("secret"), "Secret"),
+            };
+            ExpiryRow { name: &one.name, url, detail, at: one.at }
         });
         let root = self.summary.status.iter().map(|status| ExpiryRow {
             name: "Root CA",
             url: "certificates".to_owned(),
-            detail: "Signs the nodes' certificates".to_owned(),
+            detail: "Signs the nodes' certificates",
             at: i64::try_from(status.root_expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC),
         });
         let mut rows: Vec<_> = stored.chain(root).collect();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::health::timeline::Timeline;
 use coffer_core::node::{NodeStatus, Role};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
@@ -25,6 +26,8 @@ use crate::api::operator::subjects::binding_to;
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
 /// How often to summarize an unchanged cluster, because warnings and rights depend on the time.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How often to look for certificates that were issued by hand, which visits every certificate.
+const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of entries in each list.
 const ENTRIES_MAX: usize = 6;
 
@@ -32,13 +35,18 @@ const ENTRIES_MAX: usize = 6;
 type Sent = (v1::ClusterOverview, u64);
 
 pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
-    Box::pin(stream::try_unfold((reader, None), |(reader, sent)| async move {
-        let (overview, index) = Box::pin(next(&reader, sent)).await?;
-        Ok(Some((overview.clone(), (reader, Some((overview, index))))))
+    let first = (reader, None, IssuedCertificates::default());
+    Box::pin(stream::try_unfold(first, |(reader, sent, mut issued)| async move {
+        let (overview, index) = Box::pin(next(&reader, sent, &mut issued)).await?;
+        Ok(Some((overview.clone(), (reader, Some((overview, index)), issued))))
     }))
 }
 
-async fn next(reader: &Reader, sent: Option<Sent>) -> Result<Sent, Status> {
+async fn next(
+    reader: &Reader,
+    sent: Option<Sent>,
+    issued: &mut IssuedCertificates,
+) -> Result<Sent, Status> {
     let (manager, start) = (&*reader.manager, Instant::now());
     let applied = || manager.consensus().view().applied_index();
     while let Some((last, index)) = &sent {
@@ -54,7 +62,7 @@ async fn next(reader: &Reader, sent: Option<Sent>) -> Result<Sent, Status> {
         }
     }
     let index = applied();
-    Ok((summarize(reader).await?, index))
+    Ok((summarize(reader, issued).await?, index))
 }
 
 /// Also refreshes the cached reports, from which the status is derived.
@@ -64,7 +72,10 @@ async fn silent_managers(manager: &Manager) -> Vec<String> {
     silent.map(|(id, _)| id.clone()).collect()
 }
 
-async fn summarize(reader: &Reader) -> Result<v1::ClusterOverview, Status> {
+async fn summarize(
+    reader: &Reader,
+    issued: &mut IssuedCertificates,
+) -> Result<v1::ClusterOverview, Status> {
     let manager = &*reader.manager;
     let refusal = reader.rights().require_some(Verb::See, Kind::Cluster).or_status().err();
     let health = async { (silent_managers(manager).await, manager_status(reader).await) };
@@ -87,6 +98,9 @@ async fn summarize(reader: &Reader) -> Result<v1::ClusterOverview, Status> {
         }
         add_requests(&mut overview, &state, &rights, manager.now());
         overview.expiries = expiries(manager, &state, &rights);
+        overview.expiries.extend_from_slice(issued.expiries(&state, &rights, manager.now()));
+        overview.expiries.sort_by_key(|one| one.at);
+        overview.expiries.truncate(ENTRIES_MAX);
     }
     Ok(overview)
 }
@@ -132,13 +146,40 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
     let certificates = stored.iter().filter_map(|one| {
         let (kind, name) = one.object.split_once(' ')?;
         let kind = Kind::parse(kind).ok()?;
-        let at = Timestamp::from_nanos(one.validity.not_after_secs.saturating_mul(1_000_000_000));
+        let at = from_secs(one.validity.not_after_secs);
         (at > now && rights.may(Verb::See, kind, name)).then(|| entry(kind, name, at, true))
     });
-    let mut all: Vec<_> = secrets.chain(certificates).collect();
-    all.sort_by_key(|one| one.at);
-    all.truncate(ENTRIES_MAX);
-    all
+    secrets.chain(certificates).collect()
+}
+
+/// A cache of the next certificates to expire among those that were issued by hand.
+#[derive(Default)]
+struct IssuedCertificates(Option<(Instant, Vec<v1::UpcomingExpiry>)>);
+
+impl IssuedCertificates {
+    fn expiries(
+        &mut self,
+        state: &State,
+        rights: &Rights,
+        now: Timestamp,
+    ) -> &[v1::UpcomingExpiry] {
+        self.0.take_if(|(at, _)| at.elapsed() >= CERTIFICATES_INTERVAL);
+        let (_, expiries) = self.0.get_or_insert_with(|| {
+            let all = Timeline::of(state, rights, &[], now.secs()).entries.into_iter();
+            let issued = all.filter(|one| one.kind == "issued").map(|one| v1::UpcomingExpiry {
+                kind: Kind::Cert.to_string(),
+                name: one.name,
+                at: nanos(from_secs(one.validity.not_after_secs)),
+                is_certificate: true,
+            });
+            (Instant::now(), issued.take(ENTRIES_MAX).collect())
+        });
+        expiries
+    }
+}
+
+fn from_secs(secs: u64) -> Timestamp {
+    Timestamp::from_nanos(secs.saturating_mul(1_000_000_000))
 }
 
 fn count(length: usize) -> u64 {
