@@ -171,8 +171,8 @@ impl State {
         let is_volume = service.is_some_and(|one| one.spec.is_volume());
         let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
         let mut recipient = versions.recipient(kind, task.name(name), task.node, lag);
-        if task.status.state <= TaskState::Assigned {
-            // Until the node's first report, a task's record lists what it is going to receive.
+        if task.status.state < TaskState::Starting {
+            // Until a task starts, its record only lists what it is going to receive.
             recipient.held.clear();
         }
         Some(recipient)

@@ -27,6 +27,7 @@ fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) 
 #[test]
 fn only_canaries_should_have_the_pending_version() {
     let state = &mut canary::trying();
+    canary::report(state, 30, TaskState::Preparing, 1);
     assert_eq!(facts(state, "web.1"), (vec![], Some(2), Starting));
     for n in [30, 31] {
         canary::report(state, n, TaskState::Running, 1);
