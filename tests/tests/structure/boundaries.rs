@@ -13,6 +13,7 @@ const EDGES: &[&str] = &[
     "tests/tests/system/access/noisy_neighbor.rs",
     "tests/tests/system/certs/files.rs",
     "tests/tests/system/certs/acme_protocol.rs",
+    "tests/tests/system/console/rollout",
     "vault/acme/",
     "vault/agent/src/assignments.rs",
     "vault/agent/src/certificates/wire.rs",
