@@ -17738,7 +17738,7 @@ pub struct ClusterOverview {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpcomingExpiry {
-    /// `secret` or `config`.
+    /// `secret`, `config`, or `cert` for a certificate that was issued by hand.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -17746,7 +17746,7 @@ pub struct UpcomingExpiry {
     /// Nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub at: i64,
-    /// Whether the time comes from a certificate in the value.
+    /// Whether the time comes from a certificate.
     #[prost(bool, tag = "4")]
     pub is_certificate: bool,
 }
