@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::{Stamp, State};
-use crate::access::{Rights, SubjectName, Verb};
+use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
+use crate::secret::rollout::can_be_tried;
 use crate::secret::{Class, VersionLabel, Versioned};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
@@ -30,6 +31,21 @@ pub(super) fn require_untried(
 }
 
 impl State {
+    /// Rejects a canary that would pass at once, and so give services an untested version.
+    pub(super) fn require_canary_service(&self, together: &[Versioned]) -> Result<(), Refusal> {
+        let tried = || together.iter().filter(|object| object.canary > 0);
+        let granted = tried().find(|object| self.readers_of(object.id).next().is_some());
+        let Some(object) = granted.filter(|_| !tried().any(|one| can_be_tried(self, one.id)))
+        else {
+            return Ok(());
+        };
+        let text = format!(
+            "no service can take part in a canary of '{}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live",
+            object.name
+        );
+        Err(RefusalKind::Invalid.because(text).into())
+    }
+
     /// Returns the outcome of an object's last canary.
     pub fn canary_outcome(&self, id: ObjectId) -> Option<&CanaryOutcome> {
         self.canary_outcomes.get(&id).map(AsRef::as_ref)

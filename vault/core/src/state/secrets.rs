@@ -253,6 +253,7 @@ impl State {
             }
             changed.push(self.with_version(stamp, class, object, version)?);
         }
+        self.require_canary_service(&changed)?;
         self.put(stamp, class, changed);
         Ok(Outcome::Rotated(rotated))
     }
@@ -337,6 +338,7 @@ impl State {
             self.protect_standby(values.get(id)?, &object)?;
             changed.push(object);
         }
+        self.require_canary_service(&changed)?;
         self.put(stamp, class, changed);
         Ok(Outcome::Done)
     }
