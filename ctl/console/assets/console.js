@@ -165,27 +165,41 @@ document.addEventListener("click", ({ target }) => {
 // Typing and revealing values
 
 const GONE = "The console is not running. Start it again with: coffer console";
-const isConsole = async () => !!(await proof) && (await proof) === (await fetchProof());
+
+async function post(form, button) {
+  // A value must not go to, or come from, another program that has taken over the port.
+  if (!(await proof) || (await proof) !== (await fetchProof())) throw new Error(GONE);
+  const body = new URLSearchParams(new FormData(form, button));
+  const response = await fetch(form.action, { method: "POST", body });
+  return [response, new DOMParser().parseFromString(await response.text(), "text/html")];
+}
 
 for (const field of document.querySelectorAll("textarea[name=value]")) {
   // The back/forward cache would keep the text.
   addEventListener("pagehide", () => (field.value = ""));
-  // A typed value must not go to another program that has taken over the port.
   field.form.addEventListener("submit", async (event) => {
     event.preventDefault();
     // The field is hidden if the user has switched to a generated value.
     if (!field.offsetParent) field.value = "";
-    if (await isConsole()) field.form.submit();
-    else document.getElementById("announcer").textContent = GONE;
+    const refusal = document.getElementById("refusal");
+    try {
+      const [response, page] = await post(field.form);
+      if (response.redirected) return location.assign(response.url);
+      // The console never sends a typed value back, so keep this form instead of the new one.
+      for (const { name, value } of page.querySelectorAll("[name=expected], [name=nonce]")) {
+        field.form.elements[name].value = value;
+      }
+      refusal.replaceChildren(page.querySelector("#refusal > *, main p"));
+    } catch (error) {
+      refusal.textContent = error.message;
+    }
+    refusal.focus();
   });
 }
 
 // Returns the element that holds the value, or throws an error for the user to read.
 async function readValue(form, button) {
-  if (!(await isConsole())) throw new Error(GONE);
-  const body = new URLSearchParams(new FormData(form, button));
-  const response = await fetch(form.action, { method: "POST", body });
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const [, page] = await post(form, button);
   const value = page.querySelector(".revealed");
   if (!value) throw new Error((page.querySelector("main p") ?? page.body).textContent);
   return value;

@@ -128,7 +128,11 @@ impl Panel {
             _ => (Tone::Good, "Complete"),
         };
         let notices = value.into_iter().flat_map(|value| {
-            [canary_notice(value, now), schedule_notice(value), blind_spot_notice(value)]
+            [
+                canary_notice(value, now).or_else(|| pending_notice(value, target)),
+                schedule_notice(value),
+                blind_spot_notice(value),
+            ]
         });
         Self {
             headline: headline(rollout),
@@ -243,6 +247,16 @@ fn canary_notice(value: &v1::Value, now: i64) -> Option<Notice> {
     Some(Notice { tone, title, at: Some(Moment::new(now, *ended_at)), lines: vec![reason.clone()] })
 }
 
+/// Reports a version that waits for an operator, rather than for a canary or a schedule.
+fn pending_notice(value: &v1::Value, target: u32) -> Option<Notice> {
+    let is_pending = |one: &&v1::Version| one.labels.iter().any(|label| label == "pending");
+    let number = value.versions.iter().find(is_pending)?.number;
+    let is_idle = value.rotation.as_ref().is_none_or(|schedule| schedule.step == "idle");
+    let title = format!("Version {number} is pending");
+    let lines = vec!["To deliver it, activate it in the list of versions below.".to_owned()];
+    (is_idle && number != target).then_some(Notice { tone: Tone::Info, title, at: None, lines })
+}
+
 fn schedule_notice(value: &v1::Value) -> Option<Notice> {
     let v1::RotationStatus { step, trouble, .. } = value.rotation.as_ref()?;
     let tone = if trouble.is_empty() { Tone::Info } else { Tone::Warn };
@@ -260,7 +274,7 @@ fn schedule_notice(value: &v1::Value) -> Option<Notice> {
 
 fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
     let (title, lines) =
-        ("This picture may be incomplete".to_owned(), examples(&value.blind_spots));
+        ("The list of holders may be incomplete".to_owned(), examples(&value.blind_spots));
     (!lines.is_empty()).then_some(Notice { tone: Tone::Warn, title, at: None, lines })
 }
 

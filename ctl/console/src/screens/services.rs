@@ -133,6 +133,8 @@ fn status(service: &v1::Service) -> Badge {
         (None, Some(UPDATE_RUNNING)) => Tone::Info.badge("Updating"),
         _ if running == 0 => Tone::Bad.badge("Not running"),
         _ if running < desired => Tone::Warn.badge("Degraded"),
+        // Surplus tasks are still stopping, or their node is down.
+        _ if running > desired => Tone::Warn.badge("Stopping tasks"),
         _ => Tone::Good.badge("Running"),
     }
 }

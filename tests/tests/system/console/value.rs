@@ -68,6 +68,7 @@ fn forms_create_rotate_and_roll_back_once() {
     double_click(&console, form, "rotate", &[("value", "two\r\nlines\r\n")]);
     assert_eq!(run(&node, "secret read db"), "two\nlines\n");
     stream.wait_for("Roll back");
+    let stale = console.get(&rollback_link(&console).unwrap());
     double_click(&console, &rollback_link(&console).unwrap(), "activate", &[]);
     assert_eq!(versions(&node, "db"), "2:previous\n1:current\n");
     assert_eq!(rollback_link(&console), None);
@@ -75,7 +76,9 @@ fn forms_create_rotate_and_roll_back_once() {
     let generated = [("source", "generate"), ("length", "100"), ("delivery", "pending")];
     double_click(&console, form, "rotate", &generated);
     assert_eq!(versions(&node, "db"), "3:pending\n2:previous\n1:current\n");
+    stream.wait_for("Version 3 is pending");
     double_click(&console, "activate?kind=secret&name=db&version=3", "activate", &[]);
+    assert_shows(&submit(&console, &stale, "activate", &[]), 409, &["Version 3 became current"]);
     assert_eq!(run(&node, "secret read db").len(), 100);
 
     Client::socket(&node).post("coffer/delete/db", &json!({"versions": [1]})).expect(204);
@@ -155,6 +158,22 @@ fn canaries_and_rounds_work_as_in_the_cli() {
     assert_eq!(submit(&console, &form, "start-round", &[]).status, 303);
     let page = console.get("secret?name=key");
     assert_shows(&page, 200, &["Every 30d", "Next round in", "Version 2 current"]);
+}
+
+#[test]
+fn forms_refuse_pointless_canaries_and_generated_certificates() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let console = Console::start(&node);
+    node.secret("db", run(&node, "swarm ca").as_bytes());
+    let form = || console.get("rotate?kind=secret&name=db");
+    wait_until("the certificate is recognized", || !form().text().contains("A random password"));
+    run(&node, "service create -d --name web --secret db --secret-update restart -- sleep 1000");
+    let refused = submit(&console, &form(), "rotate", &[("value", "x"), ("delivery", "canary")]);
+    assert_shows(&refused, 400, &["no service can take part"]);
+    run(&node, "secret rotate db --generate --activate=false");
+    assert!(node.attempt("secret activate --canary 1 db").stderr.contains("no service can"));
+    assert_eq!(versions(&node, "db"), "2:pending\n1:current\n");
 }
 
 #[test]

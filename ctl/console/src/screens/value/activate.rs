@@ -23,6 +23,8 @@ pub(super) struct VersionForm {
     target: Target,
     version: u32,
     canaries: Option<u8>,
+    /// The version that was current when the form was shown.
+    current: Option<u32>,
 }
 
 /// The purpose of a version's page.
@@ -69,13 +71,24 @@ pub(super) async fn submit(
     State(cluster): State<Cluster>,
     Form(form): Form<VersionForm>,
 ) -> Response {
+    let result = activate(&cluster, &form).await;
+    finish(&cluster, &form, Intent::Activate, result.err()).await
+}
+
+async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleError> {
+    if let Some(shown) = form.current {
+        let current = form.target.inspect(cluster).await?.current;
+        if ![shown, form.version].contains(&current) {
+            let text = format!("Version {current} became current after you opened this form.");
+            return Err(Status::aborted(text).into());
+        }
+    }
     let (reference, version) = (form.target.name.clone(), form.version.to_string());
     let request = v1::ActivateValuesRequest {
         values: vec![v1::ActivateValue { reference, version }],
         canary: form.canaries.unwrap_or(0).into(),
     };
-    let result = call_for!(cluster, form.target.kind, activate(request));
-    finish(&cluster, &form, Intent::Activate, result.err()).await
+    call_for!(cluster, form.target.kind, activate(request)).map(drop)
 }
 
 pub(super) async fn undelete(

@@ -94,6 +94,18 @@ async function valueIsCopiedRevealedAndHidden(page) {
   assert.equal(await page.evaluate(() => localStorage.length + sessionStorage.length), 0);
 }
 
+async function refusedFormKeepsTheTypedValue(page) {
+  await open(page, 'new?kind=secret');
+  await page.fill('#value', TYPED);
+  await page.fill('[name=name]', 'bad name');
+  await page.keyboard.press('Enter');
+  await sees(page, '#refusal', 'invalid name');
+  await page.fill('[name=name]', 'good-name');
+  await page.keyboard.press('Enter');
+  await sees(page, 'h1', 'good-name');
+  assert.equal(coffer('secret read good-name'), TYPED);
+}
+
 async function failingCanaryAppearsLive(page) {
   coffer('secret create fragile --generate');
   coffer(
@@ -193,6 +205,7 @@ try {
     updatesKeepTheFocusAndTheHeadline,
     plantedFaultsAreFound,
     everyScreenIsAccessible,
+    refusedFormKeepsTheTypedValue,
     failingCanaryAppearsLive,
     hostilePageGetsNothing,
     valueIsCopiedRevealedAndHidden,
