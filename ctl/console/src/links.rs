@@ -79,11 +79,11 @@ impl Links {
         let link = self.0.iter_mut().find(|link| link.code.equals(code.as_bytes()));
         let Some(link) = link else { return Redemption::Invalid };
         let is_expired = now.duration_since(link.created) >= LIFETIME;
-        match link.receipt.as_ref().map(is_presented) {
+        // A thief could plant their receipt in the user's browser from another local port.
+        let is_private = link.delivery == Delivery::Terminal;
+        match link.receipt.as_ref().map(|receipt| is_private && is_presented(receipt)) {
             Some(true) => Redemption::Repeated,
-            Some(false) if !is_expired || link.delivery == Delivery::Terminal => {
-                Redemption::Contested
-            }
+            Some(false) if !is_expired || is_private => Redemption::Contested,
             None if !is_expired => {
                 link.receipt = Some(receipt);
                 Redemption::First
@@ -108,6 +108,7 @@ mod tests {
             (Terminal, [(59, false, First), (59, true, Repeated)]),
             (Terminal, [(0, false, First), (600, false, Contested)]),
             (CommandLine, [(0, false, First), (59, false, Contested)]),
+            (CommandLine, [(0, false, First), (1, true, Contested)]),
             (CommandLine, [(0, false, First), (60, false, Invalid)]),
         ] {
             let (mut links, start) = (Links::default(), Instant::now());

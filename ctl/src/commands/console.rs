@@ -67,7 +67,9 @@ pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> 
     out::line(console.link())?;
     if !browser::has_desktop() {
         let port = console.0.port();
-        let forward = format!("ssh -N -L {port}:127.0.0.1:{port} THIS-HOST");
+        let forward = format!(
+            "ssh -N -o ExitOnForwardFailure=yes -L 127.0.0.1:{port}:127.0.0.1:{port} THIS-HOST"
+        );
         out::error_line(format_args!("\nFrom another machine, first run: {forward}"));
     } else if !args.no_browser && !geteuid().is_root() {
         browser::open(&console.0.link(Delivery::CommandLine));

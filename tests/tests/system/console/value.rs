@@ -172,7 +172,9 @@ fn forms_refuse_pointless_canaries_and_generated_certificates() {
     let refused = submit(&console, &form(), "rotate", &[("value", "x"), ("delivery", "canary")]);
     assert_shows(&refused, 400, &["no service can take part"]);
     run(&node, "secret rotate db --generate --activate=false");
-    assert!(node.attempt("secret activate --canary 1 db").stderr.contains("no service can"));
+    assert!(
+        node.coffer(&["secret", "activate", "--canary=1", "db"]).stderr.contains("no service can")
+    );
     assert_eq!(versions(&node, "db"), "2:pending\n1:current\n");
 }
 
