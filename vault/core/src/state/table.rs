@@ -24,7 +24,8 @@ pub enum LookupError {
 pub struct Table<T> {
     by_id: OrdMap<ObjectId, Arc<T>>,
     /// Maps each case-folded name to its ID. Invariant: has as many entries as `by_id`.
-    by_name: OrdMap<Folded, ObjectId>,
+    /// Shares the objects, because a lookup by ID for each name would dominate a scan.
+    by_name: OrdMap<Folded, Arc<T>>,
 }
 
 impl<T> Default for Table<T> {
@@ -41,7 +42,7 @@ impl<T: Named> Table<T> {
 
     /// Returns the object with this name, ignoring case.
     pub fn by_name(&self, name: &Folded) -> Option<&Arc<T>> {
-        self.by_id.get(self.by_name.get(name)?)
+        self.by_name.get(name)
     }
 
     /// Looks up an object by full ID, then by name, then by unique ID prefix, as Swarm does. A long
@@ -91,14 +92,12 @@ impl<T: Named> Table<T> {
     /// same name.
     pub fn insert(&mut self, id: ObjectId, object: Arc<T>) -> Option<Arc<T>> {
         let name = object.folded();
-        let before = self.by_id.insert(id, object);
-        let name_before = before.as_ref().map(|before| before.folded());
-        if name_before.as_ref() != Some(&name) {
-            if let Some(free) = name_before {
-                self.by_name.remove(&free);
-            }
-            self.by_name.insert(name, id);
+        let before = self.by_id.insert(id, Arc::clone(&object));
+        if let Some(free) = before.as_ref().map(|before| before.folded()).filter(|old| *old != name)
+        {
+            self.by_name.remove(&free);
         }
+        self.by_name.insert(name, object);
         before
     }
 
@@ -117,8 +116,7 @@ impl<T: Named> Table<T> {
     /// Returns up to `limit` objects whose names sort after `after`, in name order.
     pub fn page(&self, after: Option<&Folded>, limit: usize) -> impl Iterator<Item = &Arc<T>> {
         let start = after.map_or(Unbounded, Excluded);
-        let ids = self.by_name.range::<_, Folded>((start, Unbounded)).map(|(_, id)| id);
-        ids.filter_map(|id| self.by_id.get(id)).take(limit)
+        self.by_name.range::<_, Folded>((start, Unbounded)).map(|(_, object)| object).take(limit)
     }
 
     /// Returns names and objects in name order, starting at `first` and skipping names up to and
@@ -132,9 +130,7 @@ impl<T: Named> Table<T> {
             .filter(|after| *after >= first)
             .cloned()
             .map_or_else(|| Included(first.clone()), Excluded);
-        self.by_name
-            .range((start, Unbounded))
-            .filter_map(|(name, id)| Some((name, self.by_id.get(id)?)))
+        self.by_name.range((start, Unbounded))
     }
 
     /// Returns the number of objects.
