@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use data_encoding::HEXLOWER;
 use zeroize::Zeroizing;
 
-const LIFETIME: Duration = Duration::from_secs(60);
+const LIFETIME: Duration = Duration::from_mins(1);
 /// The number of links that are remembered. Only the console's own user can create one.
 const LINKS_MAX: usize = 64;
 

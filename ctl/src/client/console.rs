@@ -40,6 +40,16 @@ impl ConsoleEnvironment {
     async fn dial(&self) -> Result<Box<dyn Stream>, Status> {
         Box::pin(dial(&self.next_host())).await.map_err(|error| status(&error))
     }
+
+    async fn reuse_or_dial(
+        self,
+        open: Option<Box<dyn Stream>>,
+    ) -> Result<TokioIo<Box<dyn Stream>>, Status> {
+        match open {
+            Some(stream) => Ok(TokioIo::new(stream)),
+            None => self.dial().await.map(TokioIo::new),
+        }
+    }
 }
 
 impl Environment for ConsoleEnvironment {
@@ -51,15 +61,8 @@ impl Environment for ConsoleEnvironment {
         Box::pin(async {
             let (mut first, environment) = (Some(self.dial().await?), self.clone());
             // The channel calls this again if the manager closed the connection while it was idle.
-            let connector = tower::service_fn(move |_: Uri| {
-                let (first, environment) = (first.take(), environment.clone());
-                async move {
-                    match first {
-                        Some(stream) => Ok(TokioIo::new(stream)),
-                        None => environment.dial().await.map(TokioIo::new),
-                    }
-                }
-            });
+            let connector =
+                tower::service_fn(move |_: Uri| environment.clone().reuse_or_dial(first.take()));
             let endpoint = Endpoint::from_static("http://coffer.sock");
             let channel = endpoint.connect_with_connector(connector).await;
             channel.map_err(|error| status(&broken(&self.host, &error)))

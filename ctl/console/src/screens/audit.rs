@@ -121,7 +121,7 @@ impl History {
     async fn latest(cluster: &Cluster, kind: &str, name: &str) -> Result<Records, ConsoleError> {
         let [changes, reads] = ["changes", "reads"].map(|log| async move {
             let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
-            let filters = Filters { object, log, call, ..Filters::default() };
+            let filters = Filters { object, call, log, ..Filters::default() };
             let mut found = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
             // Objects of other kinds may have the same name.
             found.rows.retain_mut(|record| {

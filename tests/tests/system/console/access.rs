@@ -52,7 +52,7 @@ fn admin_reviews_approves_and_denies_requests() {
     assert!(admin.post("approve", &[("id", &second)]).status >= 400);
     assert_shows(&admin, "requests", &["denied by ann", "approved by ann"]);
     for page in ["who?name=prod-db", "secret?name=prod-db"] {
-        assert_shows(&admin, page, &["bob reader over prod-* · expires in"]);
+        assert_shows(&admin, page, &["bob reader over prod-* \u{b7} expires in"]);
     }
     assert!(!admin.get("who?verb=write&name=prod-db").text().contains("bob"));
     assert_eq!(admin.get("request?id=unknown").status, 404);

@@ -78,14 +78,12 @@ impl Timeline {
             if routine.clone().count() <= UNFOLDED_MAX {
                 continue;
             }
-            let mut total = Some(routine.map(|one| one.count).sum());
-            self.entries.retain_mut(|one| {
-                if is_routine(one) {
-                    let Some(total) = total.take() else { return false };
-                    (one.name, one.holder, one.count) = (String::new(), String::new(), total);
-                }
-                true
-            });
+            let total = routine.map(|one| one.count).sum();
+            if let Some(first) = self.entries.iter_mut().find(|one| is_routine(one)) {
+                (first.name, first.holder, first.count) = (String::new(), String::new(), total);
+            }
+            let mut is_first = true;
+            self.entries.retain(|one| !is_routine(one) || std::mem::take(&mut is_first));
         }
     }
 
@@ -138,10 +136,8 @@ impl Timeline {
     fn add_services(&mut self, state: &State, rights: &Rights) {
         for service in state.services().iter() {
             let mut grants: BTreeMap<_, (BTreeMap<_, _>, bool)> = BTreeMap::new();
-            for one in state.task_certificates(service) {
-                let Some(record) = one.record.filter(|it| rights.sees_certificate(it)) else {
-                    continue;
-                };
+            let held = state.task_certificates(service).filter_map(|one| Some((one.record?, one)));
+            for (record, one) in held.filter(|(record, _)| rights.sees_certificate(record)) {
                 let (records, is_failing) = grants.entry(&one.grant.target).or_default();
                 records.insert(record.position(), record);
                 *is_failing |= record.is_overdue(self.now_secs)

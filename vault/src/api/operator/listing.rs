@@ -91,14 +91,14 @@ impl Listing<'_> {
         let (table, mut ranges) = (self.state.of_class(self.class), filters.ranges());
         ranges.retain(|prefix| !(self.request.plain_only && prefix.is_path()));
         let (mut page, mut scan, now) = (Page::of(limit), Scan::default(), self.manager.now());
-        for prefix in &ranges {
-            for object in self.rights.list_under(self.class, table, prefix, after.as_ref()) {
-                scan.visit(object).await;
-                let is_wanted = filters.admit_expiry(object, now)
-                    && filters.admit(object.id, &object.name.folded(), &object.labels);
-                if is_wanted && !self.push(&mut page, object.name.as_str(), object).await? {
-                    return Ok(page);
-                }
+        let under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
+        let mut ranges: Vec<_> = ranges.iter().map(under).collect();
+        while let Some(object) = ranges.iter_mut().find_map(Iterator::next) {
+            scan.visit(object).await;
+            let is_wanted = filters.admit_expiry(object, now)
+                && filters.admit(object.id, &object.name.folded(), &object.labels);
+            if is_wanted && !self.push(&mut page, object.name.as_str(), object).await? {
+                break;
             }
         }
         Ok(page)

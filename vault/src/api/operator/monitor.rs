@@ -64,7 +64,11 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
         let rights = reader.rights();
         rights.require_login().or_status()?;
         let events = reader.manager.consensus().events();
-        let heartbeat = has_majority.then(|| changes.advance(events, &rights)).unwrap_or_default();
+        let heartbeat = if has_majority {
+            changes.advance(events, &rights)
+        } else {
+            v1::MonitorHeartbeat::default()
+        };
         Ok(Some((heartbeat, (reader, changes, HEARTBEAT_INTERVAL))))
     }))
 }

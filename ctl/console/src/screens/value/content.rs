@@ -67,7 +67,7 @@ impl ValueForm {
     }
 
     pub(super) fn length(&self) -> usize {
-        self.length.unwrap_or(Schedule::every(0).length)
+        self.length.unwrap_or_else(|| Schedule::every(0).length)
     }
 
     pub(super) fn canaries(&self) -> u32 {
