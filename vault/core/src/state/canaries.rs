@@ -7,7 +7,7 @@ use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::rollout::can_be_tried;
-use crate::secret::{Class, VersionLabel, Versioned};
+use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
 use crate::time::Timestamp;
@@ -34,7 +34,8 @@ impl State {
     /// Rejects a canary that would pass at once, and so give services an untested version.
     pub(super) fn require_canary_service(&self, together: &[Versioned]) -> Result<(), Refusal> {
         let tried = || together.iter().filter(|object| object.canary > 0);
-        let granted = tried().find(|object| self.readers_of(object.id).next().is_some());
+        let current = VersionRef::Label(VersionLabel::current());
+        let granted = tried().find(|one| self.grants_of(one.id).any(|it| it.version == current));
         let Some(object) = granted.filter(|_| !tried().any(|one| can_be_tried(self, one.id)))
         else {
             return Ok(());

@@ -302,7 +302,7 @@ impl State {
         grants.filter_map(|grant| Some(object.resolve(&grant.version)?.number)).collect()
     }
 
-    fn grants_of(&self, id: ObjectId) -> impl Iterator<Item = &Grant> {
+    pub(super) fn grants_of(&self, id: ObjectId) -> impl Iterator<Item = &Grant> {
         let grants = self.services_granted(id).flat_map(|service| &service.spec.task.grants);
         grants.filter(move |grant| grant.object == id)
     }
