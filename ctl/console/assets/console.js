@@ -189,7 +189,7 @@ for (const field of document.querySelectorAll("textarea[name=value]")) {
       for (const { name, value } of page.querySelectorAll("[name=expected], [name=nonce]")) {
         field.form.elements[name].value = value;
       }
-      refusal.replaceChildren(page.querySelector("#refusal > *, main p"));
+      refusal.replaceChildren(page.querySelector("#refusal > *") ?? page.querySelector("main p"));
     } catch (error) {
       refusal.textContent = error.message;
     }

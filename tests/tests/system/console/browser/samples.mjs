@@ -104,6 +104,11 @@ async function refusedFormKeepsTheTypedValue(page) {
   await page.keyboard.press('Enter');
   await sees(page, 'h1', 'good-name');
   assert.equal(coffer('secret read good-name'), TYPED);
+
+  await open(page, 'rotate?kind=secret&name=good-name');
+  await page.fill('#value', TYPED);
+  await page.getByRole('button', { name: 'Rotate' }).click();
+  await sees(page, '#refusal', 'already has this value');
 }
 
 async function failingCanaryAppearsLive(page) {
