@@ -10,6 +10,7 @@ const LAYERS: &[&[&str]] = &[
     &[
         "ctl",
         "vault/acme",
+        "vault/compat/consul",
         "vault/compat/docker",
         "vault/compat/vault",
         "vault/runner",

@@ -10,6 +10,7 @@ mod canary;
 mod certs;
 mod cluster;
 mod console;
+mod consul;
 mod crash;
 mod damage;
 mod end_to_end;

@@ -1,0 +1,1 @@
+//! DNS for the `consul` zone.
