@@ -1182,7 +1182,7 @@ pub struct ChangeTasks {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskChange {
-    #[prost(oneof = "task_change::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "task_change::Change", tags = "1, 2, 3, 4, 5, 440")]
     pub change: ::core::option::Option<task_change::Change>,
 }
 /// Nested message and enum types in `TaskChange`.
@@ -1199,6 +1199,8 @@ pub mod task_change {
         Orphan(::prost::alloc::string::String),
         #[prost(message, tag = "5")]
         Turn(super::UpdateTransition),
+        #[prost(string, tag = "440")]
+        EndDrain(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2335,6 +2337,9 @@ pub struct Machine {
     /// Whether the node's daemon runs as an unprivileged user.
     #[prost(bool, tag = "45")]
     pub is_rootless: bool,
+    /// The IP address at which a worker's tasks are listed in the catalog.
+    #[prost(string, optional, tag = "440")]
+    pub address: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A node's self-reported details, as confirmed by an operator.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2797,6 +2802,9 @@ pub struct Task {
     pub spec_index: u64,
     #[prost(uint64, optional, tag = "14")]
     pub stopping_since: ::core::option::Option<u64>,
+    /// Whether the request to stop is still withheld from the node.
+    #[prost(bool, tag = "440")]
+    pub is_draining: bool,
     #[prost(message, optional, tag = "15")]
     pub claim: ::core::option::Option<Claim>,
 }
@@ -3136,6 +3144,9 @@ pub struct Revoked {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotStart {
+    /// The log index of the service catalog's last change.
+    #[prost(uint64, tag = "440")]
+    pub catalog_index: u64,
     #[prost(message, optional, tag = "1")]
     pub last: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "2")]

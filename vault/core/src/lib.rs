@@ -17,6 +17,7 @@
 pub mod access;
 pub mod acme;
 pub mod audit;
+pub mod catalog;
 pub mod cluster;
 pub mod feature;
 pub mod health;

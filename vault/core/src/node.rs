@@ -12,6 +12,7 @@ pub mod probe;
 pub mod seat;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use coffer_pki::rotation::{Ack, Generation};
 
@@ -98,6 +99,8 @@ pub struct Machine {
     pub engine_silent_since: Option<Timestamp>,
     /// Whether the daemon runs as an unprivileged user.
     pub is_rootless: bool,
+    /// The address at which a worker's tasks are listed in the catalog. It is not authenticated.
+    pub address: Option<IpAddr>,
 }
 
 /// A node's self-reported placement attributes, as confirmed by an operator.

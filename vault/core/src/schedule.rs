@@ -56,6 +56,7 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
         rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
+    planner.end_drains();
     // `None` stands for all services that were removed.
     let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
     let first = first_in_plan(state, services.len());
@@ -363,6 +364,18 @@ impl<'a> Planner<'a> {
         let new = NewTask { id, service, slot: slot_number, node, attempt, beside };
         self.push(TaskChange::Create(new));
         true
+    }
+
+    /// Releases the stopping tasks that have been critical in the catalog for long enough.
+    fn end_drains(&mut self) {
+        let state = self.state;
+        for task in state.tasks().iter() {
+            match state.drain_deadline(task) {
+                Some(deadline) if deadline > self.now => self.wake(deadline),
+                Some(_) => self.push(TaskChange::EndDrain(task.id)),
+                None => {}
+            }
+        }
     }
 
     /// Discards the tasks of removed services.

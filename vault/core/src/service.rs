@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::{Names, SubjectName};
+use crate::catalog::labels::{self as catalog_labels, CatalogLabelError};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
@@ -168,6 +169,8 @@ pub enum SpecError {
     Template(#[from] TemplateError),
     #[error(transparent)]
     Variable(#[from] VariableError),
+    #[error(transparent)]
+    CatalogLabel(#[from] CatalogLabelError),
 }
 
 impl ServiceSpec {
@@ -189,6 +192,8 @@ impl ServiceSpec {
 
     /// Checks that the spec is consistent and within limits, and returns it.
     pub fn checked(self) -> Result<Self, SpecError> {
+        catalog_labels::port(&self.labels)?;
+        catalog_labels::drain_ns(&self.labels)?;
         let counts = [
             ("arguments", self.task.command.len()),
             ("entry point arguments", self.task.image.as_ref().map_or(0, Image::words)),

@@ -51,6 +51,7 @@ mod api_port;
 mod audit;
 mod backups;
 mod canaries;
+mod catalog;
 mod cost;
 mod effects;
 mod expiry;
@@ -114,6 +115,8 @@ pub struct State {
     index: u64,
     /// The index of the last entry that changed a node, service or task. The scheduler watches it.
     workload_index: u64,
+    /// The index of the last entry that changed an instance or a node in the service catalog.
+    catalog_index: u64,
     /// The index of the last entry that changed a secret or config in use, for example by moving
     /// a version label. The code that delivers secrets to nodes watches this index.
     delivery_index: u64,
@@ -163,6 +166,7 @@ impl Default for State {
             clock: Timestamp::default(),
             index: 0,
             workload_index: 0,
+            catalog_index: 0,
             delivery_index: 0,
             epoch: Epoch(1),
             wanted_epoch: Epoch(1),
@@ -258,10 +262,14 @@ impl State {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
         let is_by_root = command.actor.is_some() && rights.is_root();
+        let nodes_before = self.nodes.catalog_changes();
         let judged = self.judge_entry(rights, &command.action);
         let acted = judged.and_then(|rights| {
             self.act(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
+        if self.nodes.catalog_changes() != nodes_before {
+            self.catalog_index = index;
+        }
         if acted.is_ok() {
             self.canary_authors.extend(canaries);
         }
@@ -381,8 +389,12 @@ impl State {
                 let task = self.tasks.get(id).filter(|task| task.desired < desired);
                 task.map(|task| {
                     let stopping_since = task.stopping_since.or(Some(stamp.at));
-                    Task { desired, stopping_since, ..Task::clone(task) }
+                    let is_draining = self.must_drain(task, desired);
+                    Task { desired, stopping_since, is_draining, ..Task::clone(task) }
                 })
+            }
+            TaskChange::EndDrain(id) => {
+                self.tasks.get(id).map(|task| Task { is_draining: false, ..Task::clone(task) })
             }
             TaskChange::Orphan(id) => {
                 let task = self.tasks.get(id).filter(|task| !task.status.state.has_ended());
@@ -406,7 +418,7 @@ impl State {
             }
         };
         if let Some(task) = changed {
-            self.tasks.insert(task);
+            self.put_task(stamp, task);
             self.workload_index = stamp.index;
         }
     }
@@ -439,6 +451,7 @@ impl State {
             attempt,
             desired: TaskState::Running,
             stopping_since: None,
+            is_draining: false,
             claim: spec.task.claim().map(Arc::new),
             held: self.initial_versions(&spec.task),
             seen: stamp.index,
@@ -478,7 +491,7 @@ impl State {
         if after.status.state.has_ended() {
             after.held.clear();
         }
-        self.tasks.insert(after);
+        self.put_task(stamp, after);
     }
 }
 

@@ -154,7 +154,7 @@ impl Handshaker {
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
         let slot = self.arrivals.connection_slot(from, (rank, counted_for));
-        let peer = NodePeer { proven, address: is_direct.then_some(from) };
+        let peer = NodePeer { proven, address: is_direct.then_some(from), origin: from };
         Ok(Connection::new(stream, peer, rank, end, slot))
     }
 

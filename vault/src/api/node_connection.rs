@@ -38,6 +38,8 @@ pub(super) struct NodePeer {
     /// The source address, unless the connection was forwarded. A forwarded address is not
     /// authenticated, so it must not enter a certificate.
     pub(super) address: Option<IpAddr>,
+    /// The source address, or the one that the forwarding manager reported.
+    pub(super) origin: IpAddr,
 }
 
 /// The byte and time limits for an unauthenticated peer.

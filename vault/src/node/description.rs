@@ -16,6 +16,14 @@ impl Daemon {
         WorkerDescription { hostname: hostname(), engine_version, level: Level::known(), machine }
     }
 
+    /// Returns this node's description as a worker that joined with the address `joined_as`.
+    pub(super) fn worker_description(&self, joined_as: &str) -> WorkerDescription {
+        let mut description = self.description();
+        let advertised = self.config.advertise.or_else(|| joined_as.parse().ok());
+        description.machine.address = advertised.map(|addr| addr.ip());
+        description
+    }
+
     /// Returns this node's description as a manager at `addr`.
     pub(super) fn manager_description(&self, addr: String) -> ManagerDescription {
         let WorkerDescription { hostname, engine_version, level, machine } = self.description();
@@ -40,5 +48,6 @@ fn machine(runs_images: bool, is_rootless: bool) -> Machine {
         // This changes over time, so the code that sends the description fills it in.
         engine_silent_since: None,
         is_rootless,
+        address: None,
     }
 }

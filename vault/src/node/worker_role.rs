@@ -152,7 +152,7 @@ async fn run_worker(
     let said = daemon.upgrade().map(|daemon| WorkerInfo {
         opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
-        described: daemon.description(),
+        described: daemon.worker_description(&worker.known().own),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });
     let Some(mut said) = said else { return };

@@ -217,6 +217,9 @@ calls! {
     ServicesList = 61, "/coffer.v1.Services/ListServices", CallRule::Right(See, Service);
     ServicesInspect = 62, "/coffer.v1.Services/InspectService", CallRule::Right(See, Service);
     ServicesTasks = 63, "/coffer.v1.Services/Tasks", CallRule::Right(See, Service);
+    CatalogServices = 720, "/coffer.v1.Catalog/Services", CallRule::Right(See, Service);
+    CatalogInstances = 721, "/coffer.v1.Catalog/Instances", CallRule::Right(See, Service);
+    CatalogNodes = 722, "/coffer.v1.Catalog/Nodes", CallRule::Right(See, Node);
     ServicesWatch = 272, "/coffer.v1.Services/Watch", CallRule::Right(See, Service);
     ServicesRemove = 64, "/coffer.v1.Services/Remove", CallRule::Right(Remove, Service);
     ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Right(Read, Service);

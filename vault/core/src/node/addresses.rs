@@ -38,7 +38,7 @@ pub struct KnownAddresses {
     /// The addresses in the managers' records.
     managers: BTreeSet<IpAddr>,
     /// The addresses that nodes have authenticated from. These are tracked here because node
-    /// records do not contain them.
+    /// records hold only advertised addresses.
     nodes: BTreeSet<IpAddr>,
     /// The entries of `nodes`, oldest first.
     proven: VecDeque<IpAddr>,

@@ -80,6 +80,7 @@ mod tests {
             attempt,
             desired: TaskState::Running,
             stopping_since: None,
+            is_draining: false,
             claim: None,
             held: Vec::new(),
             seen: 1,

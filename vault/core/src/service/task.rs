@@ -205,6 +205,9 @@ pub struct Task {
     pub desired: TaskState,
     /// When the task was first asked to stop.
     pub stopping_since: Option<Timestamp>,
+    /// Whether the request to stop is still withheld from the node, so that clients of the catalog
+    /// can stop using the task first.
+    pub is_draining: bool,
     pub claim: Option<Arc<Claim>>,
     /// The secret and config versions that the task holds, as last reported by its node. Until the
     /// first report, these are the assigned versions. Sorted and unique, and empty once the task

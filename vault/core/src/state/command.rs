@@ -242,6 +242,8 @@ pub enum TaskChange {
     Create(NewTask),
     /// Sets the task's desired state.
     Desire(TaskId, TaskState),
+    /// Lets a draining task's node stop it.
+    EndDrain(TaskId),
     /// Deletes a task that has exited and is no longer needed as history.
     Forget(TaskId),
     /// Marks a task as orphaned because its node is permanently gone and will never report that the

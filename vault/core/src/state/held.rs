@@ -106,9 +106,10 @@ impl State {
             slot: task.slot,
             team: service.and_then(|one| one.team.as_ref()).map_or("", Names::prefix).to_owned(),
         };
+        let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
         Assignment {
             facts: Some(Arc::new(facts)),
-            desired: task.desired,
+            desired: if is_draining { TaskState::Running } else { task.desired },
             reached,
             versions: versions.collect(),
             seen: self.changed_last(grants),

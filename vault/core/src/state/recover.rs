@@ -48,6 +48,7 @@ impl State {
         // would become valid again.
         Arc::make_mut(&mut self.policy).log_all_out();
         self.workload_index = self.index;
+        self.catalog_index = self.index;
         self.delivery_index = self.index;
         self
     }

@@ -52,6 +52,11 @@ impl StateBuilder {
         self.0.wanted_epoch = epoch;
     }
 
+    /// Restores the index of the catalog's last change.
+    pub fn catalog_index(&mut self, index: u64) {
+        self.0.catalog_index = index;
+    }
+
     /// Restores the cluster's record.
     pub fn cluster(&mut self, cluster: Cluster) {
         self.0.cluster = Some(Arc::new(cluster));

@@ -208,6 +208,12 @@ impl State {
         let changes = before.as_ref().and_then(|before| changes_of_service(before, &service));
         if let Some(before) = before {
             self.forget_grants(&before);
+            if (&before.spec.name, &before.spec.labels)
+                != (&service.spec.name, &service.spec.labels)
+            {
+                self.touch_catalog(stamp, &before);
+                self.touch_catalog(stamp, &service);
+            }
         }
         for grant in &service.spec.task.grants {
             self.granted.insert((grant.object, id));
@@ -239,6 +245,7 @@ impl State {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
         self.forget_grants(&service);
+        self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);
         let name = service.spec.name.as_str();
         stamp.event(ObjectKind::Service, EventAction::Remove, id.object(), name);

@@ -514,6 +514,7 @@ fn change_to(change: &TaskChange) -> stored::TaskChange {
         TaskChange::Desire(id, state) => {
             Change::Desire(stored::DesireTask { id: id.to_string(), state: state.number() })
         }
+        TaskChange::EndDrain(id) => Change::EndDrain(id.to_string()),
         TaskChange::Forget(id) => Change::Forget(id.to_string()),
         TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
         TaskChange::UpdateTransition(id, since, turn) => {
@@ -530,6 +531,7 @@ fn change_from(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
         Change::Desire(desire) => {
             TaskChange::Desire(TaskId::parse(&desire.id)?, state_from(desire.state)?)
         }
+        Change::EndDrain(id) => TaskChange::EndDrain(TaskId::parse(&id)?),
         Change::Forget(id) => TaskChange::Forget(TaskId::parse(&id)?),
         Change::Orphan(id) => TaskChange::Orphan(TaskId::parse(&id)?),
         Change::Turn(turn) => service::turn_from(turn)?,

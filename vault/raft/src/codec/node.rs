@@ -65,6 +65,7 @@ fn machine_to(machine: &Machine) -> Option<stored::Machine> {
         runs_images: machine.runs_images,
         engine_silent_since: machine.engine_silent_since.map_or(0, Timestamp::nanos),
         is_rootless: machine.is_rootless,
+        address: machine.address.as_ref().map(ToString::to_string),
     };
     (*machine != Machine::default()).then(stored)
 }
@@ -72,6 +73,7 @@ fn machine_to(machine: &Machine) -> Option<stored::Machine> {
 fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError> {
     let stored = machine.unwrap_or_default();
     let silent_since = stored.engine_silent_since;
+    let address = stored.address.as_deref().map(str::parse).transpose();
     Ok(Machine {
         os: stored.os,
         architecture: stored.architecture,
@@ -81,6 +83,7 @@ fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError>
         runs_images: stored.runs_images,
         engine_silent_since: (silent_since > 0).then(|| Timestamp::from_nanos(silent_since)),
         is_rootless: stored.is_rootless,
+        address: address.map_err(|_| CodecError::Range { field: "address" })?,
     })
 }
 

@@ -96,6 +96,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
         clock: state.clock().nanos(),
         index: state.index(),
         epoch: state.epoch().0,
+        catalog_index: state.catalog_index(),
         wanted_epoch: state.wanted_epoch().0,
         oldest_epoch: state.oldest_epoch().0,
         key_digest: digest_to(state.key_in_use().1),
@@ -175,6 +176,7 @@ fn restore_start(
     let clock = Timestamp::from_nanos(start.clock);
     state.clock(start.index, clock, Epoch(start.epoch));
     state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
+    state.catalog_index(start.catalog_index);
     let since = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
         key_after_loss: since(start.key_after_loss),
@@ -325,6 +327,7 @@ pub(super) fn task_to(task: &Task) -> stored::Task {
         status: Some(status_to(&task.status)),
         desired: task.desired.number(),
         stopping_since: task.stopping_since.map(Timestamp::nanos),
+        is_draining: task.is_draining,
         claim: task.claim.as_deref().map(claim_to),
         held: held_to(&task.held),
         seen: if task.seen == task.created_index { 0 } else { task.seen },
@@ -357,6 +360,7 @@ fn task_from(task: stored::Task) -> Result<Task, CodecError> {
         status: status_from(needed("status", task.status)?)?,
         desired: state_from(task.desired)?,
         stopping_since: task.stopping_since.map(Timestamp::from_nanos),
+        is_draining: task.is_draining,
         claim: task.claim.as_ref().map(claim_from).transpose()?.map(Arc::new),
         held: held_from(task.held)?,
         seen: if task.seen == 0 { task.created_index } else { task.seen },

@@ -1,10 +1,12 @@
 //! SwarmKit's `Dispatcher` service: a node's session with the leader, heartbeats, task assignments
 //! and status updates.
 
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 
 use coffer_agent::certificates::wire;
+use coffer_core::catalog::worker_address;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
@@ -47,10 +49,21 @@ fn session_id(text: &str) -> Result<ObjectId, Status> {
     ObjectId::parse(text).map_err(|_| of_session(&SessionError::NotRegistered))
 }
 
-fn parse_description(said: Option<swarmkit::NodeDescription>) -> Result<WorkerDescription, Status> {
+fn origin<T>(request: &Request<T>) -> Option<IpAddr> {
+    request.extensions().get::<NodePeer>().map(|peer| peer.origin)
+}
+
+/// Parses a worker's description. A stock engine advertises no address, so `origin` is used.
+fn parse_description(
+    said: Option<swarmkit::NodeDescription>,
+    origin: Option<IpAddr>,
+    manager_addr: &str,
+) -> Result<WorkerDescription, Status> {
     let said = said.unwrap_or_default();
     let (platform, engine) = (said.platform.unwrap_or_default(), said.engine.unwrap_or_default());
     let resources = said.resources.unwrap_or_default();
+    let own = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
+    let advertised = said.coffer_address.and_then(|text| text.parse().ok());
     let machine = Machine {
         os: platform.os,
         architecture: platform.architecture,
@@ -61,6 +74,7 @@ fn parse_description(said: Option<swarmkit::NodeDescription>) -> Result<WorkerDe
         engine_silent_since: (said.coffer_engine_silent_since > 0)
             .then(|| Timestamp::from_nanos(said.coffer_engine_silent_since)),
         is_rootless: said.coffer_is_rootless,
+        address: advertised.into_iter().chain(origin).find_map(|one| worker_address(one, own)),
     };
     let level = Level(said.coffer_level.max(Level::FIRST.0));
     let (hostname, engine_version) = (said.hostname, engine.engine_version);
@@ -137,11 +151,12 @@ impl Dispatcher for Daemon {
         request: Request<swarmkit::SessionRequest>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let id = caller(&request)?;
+        let origin = origin(&request);
         let mut description = request.into_inner().description;
         let tls = description.as_mut().and_then(|said| said.tls_info.take());
         let trusted = tls.unwrap_or_default().trust_root;
-        let said = parse_description(description)?;
         let manager = self.manager()?;
+        let said = parse_description(description, origin, &manager.announced_address())?;
         let begun = manager.begin_session(id, said, &trusted).await;
         let begun = begun.map_err(|error| of_session(&error))?;
         let NewSession { session, session_info } = begun;
@@ -155,6 +170,7 @@ impl Dispatcher for Daemon {
         request: Request<swarmkit::HeartbeatRequest>,
     ) -> Result<Response<swarmkit::HeartbeatResponse>, Status> {
         let id = caller(&request)?;
+        let origin = origin(&request);
         let beat = request.into_inner();
         let session = session_id(&beat.session_id)?;
         let manager = self.manager()?;
@@ -163,9 +179,9 @@ impl Dispatcher for Daemon {
         } else if !beat.coffer_trusts.is_empty() {
             manager.update_trust(id, session, &beat.coffer_trusts).await
         } else if beat.coffer_description.is_some() {
-            manager
-                .update_description(id, session, parse_description(beat.coffer_description)?)
-                .await
+            let said =
+                parse_description(beat.coffer_description, origin, &manager.announced_address())?;
+            manager.update_description(id, session, said).await
         } else {
             manager.sessions().beat(id, session)
         };

@@ -175,7 +175,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let status = TaskStatus { container, ..status() };
     let report = TaskReport { task: id, status, held: None, seen: 0 };
     let turn = |turn| TaskChange::UpdateTransition(service, 3, turn);
-    let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id)];
+    let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id), TaskChange::EndDrain(id)];
     turns.extend(
         [
             UpdateTransition::Begin,
@@ -299,6 +299,7 @@ fn task_seen_index_is_restored() {
         attempt: 0,
         desired: TaskState::Running,
         stopping_since: None,
+        is_draining: false,
         claim: None,
         held: held(),
         seen,
@@ -306,7 +307,8 @@ fn task_seen_index_is_restored() {
     let port = Port { protocol: Protocol::Udp, target: 1, published: 2, is_mesh: false };
     let claim = Claim { reserved: Reserved { nano_cpus: 3, memory_bytes: 4 }, ports: vec![port] };
     let stopping_since = Some(Timestamp::from_nanos(100));
-    let stopping = Task { stopping_since, claim: Some(Arc::new(claim)), ..task(9) };
+    let stopping =
+        Task { stopping_since, is_draining: true, claim: Some(Arc::new(claim)), ..task(9) };
     for task in [task(9), task(12), stopping] {
         let record = stored::snapshot_record::Record::Task(object::task_to(&task));
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();

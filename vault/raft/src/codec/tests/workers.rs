@@ -17,6 +17,7 @@ fn machine() -> Machine {
         runs_images: false,
         engine_silent_since: None,
         is_rootless: false,
+        address: None,
     }
 }
 
@@ -30,7 +31,7 @@ pub(super) fn confirmed() -> ConfirmedAttributes {
 }
 
 pub(super) fn confirmed_node() -> Node {
-    let machine = Machine { is_rootless: true, ..machine() };
+    let machine = Machine { is_rootless: true, address: Some([192, 0, 2, 7].into()), ..machine() };
     Node { role: Role::Worker, machine, confirmed: Some(confirmed()), ..whole_node() }
 }
 

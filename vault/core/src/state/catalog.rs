@@ -1,0 +1,153 @@
+//! Computes the catalog from tasks and registrations, and maintains its index.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{Stamp, State};
+use crate::access::{Kind, Rights};
+use crate::catalog::{CatalogNode, Check, Health, Instance, labels};
+use crate::id::NodeId;
+use crate::labels::Labels;
+use crate::name::Folded;
+use crate::service::task::{Task, TaskState};
+use crate::service::{Network, Port, Service};
+use crate::time::Timestamp;
+
+impl State {
+    /// Returns the index of the last entry that changed the catalog. It is never 0.
+    pub fn catalog_index(&self) -> u64 {
+        self.catalog_index.max(1)
+    }
+
+    /// Returns the instances of a service, healthy or not. The name's case is ignored.
+    pub fn instances(&self, name: &str) -> Vec<Instance> {
+        let name = Folded::of(name);
+        match self.services.by_name(&name) {
+            Some(service) => self.task_instances(service).collect(),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns the instances of all services that the caller may see.
+    pub fn visible_instances(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
+        let services = rights.list(Kind::Service, &self.services, None);
+        services.flat_map(|service| self.task_instances(service))
+    }
+
+    /// Returns the tags of each service that has an instance and that the caller may see.
+    pub fn catalog_services(&self, rights: &Rights) -> BTreeMap<String, BTreeSet<String>> {
+        let services = rights.list(Kind::Service, &self.services, None);
+        // All tasks of a service have the same tags.
+        let tasks = services.filter_map(|service| self.task_instances(service).next());
+        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        for instance in tasks {
+            all.entry(instance.service).or_default().extend(instance.tags.iter().cloned());
+        }
+        all
+    }
+
+    /// Finds a node by ID or hostname, ignoring case. Workers report their own hostnames, so a
+    /// confirmed one takes precedence, and one that is still ambiguous matches no node.
+    pub fn catalog_node(&self, name: &str) -> Option<CatalogNode> {
+        if let Some(node) = NodeId::parse(name).ok().and_then(|id| self.node(id)) {
+            return CatalogNode::of(node);
+        }
+        let named = self.nodes().filter(|node| node.name().eq_ignore_ascii_case(name));
+        let (confirmed, others): (Vec<_>, Vec<_>) =
+            named.partition(|node| node.has_confirmed_hostname());
+        match (confirmed.as_slice(), others.as_slice()) {
+            ([node], _) | ([], [node]) => CatalogNode::of(node),
+            _ => None,
+        }
+    }
+
+    fn task_instances(&self, service: &Service) -> impl Iterator<Item = Instance> {
+        let mut tags = None;
+        self.tasks.of_service(service.id).filter_map(move |task| {
+            let (node, port, status) = self.endpoint(task)?;
+            let name = service.spec.name.as_str();
+            let id = format!("service:{}", task.id);
+            let check =
+                Check { id, name: format!("Task {}", task.name(name)), kind: "task", status };
+            Some(Instance {
+                id: task.id.to_string(),
+                service: name.to_owned(),
+                address: node.address,
+                node,
+                port,
+                tags: Arc::clone(tags.get_or_insert_with(|| labels::tags(&service.spec.labels))),
+                meta: Labels::default(),
+                checks: vec![check],
+            })
+        })
+    }
+
+    /// Returns a task's node, port and status, or `None` if it is not in the catalog.
+    fn endpoint(&self, task: &Task) -> Option<(CatalogNode, u16, Health)> {
+        if task.status.state.has_ended() {
+            return None;
+        }
+        let port = listed_port(self.services.get(task.service.object())?, task)?;
+        let node = CatalogNode::of(self.node(task.node)?)?;
+        let runs = task.status.state == TaskState::Running && task.desired == TaskState::Running;
+        let status = Health::passing_if(runs).max(node.status);
+        Some((node, port, status))
+    }
+
+    /// Stores a task, and raises the catalog's index if its instance changed.
+    pub(super) fn put_task(&mut self, stamp: &Stamp, task: Task) {
+        if self.tasks.get(task.id).and_then(|old| self.endpoint(old)) != self.endpoint(&task) {
+            self.catalog_index = stamp.index;
+        }
+        self.tasks.insert(task);
+    }
+
+    /// Raises the catalog's index if a service that is being changed has instances.
+    pub(super) fn touch_catalog(&mut self, stamp: &Stamp, service: &Service) {
+        let is_listed =
+            self.tasks.of_service(service.id).any(|task| listed_port(service, task).is_some());
+        if is_listed {
+            self.catalog_index = stamp.index;
+        }
+    }
+
+    /// Returns whether a task that gets this desired state keeps running for now, so that clients
+    /// of the catalog can stop sending it requests first.
+    pub(super) fn must_drain(&self, task: &Task, desired: TaskState) -> bool {
+        let is_passing = || matches!(self.endpoint(task), Some((.., Health::Passing)));
+        desired != TaskState::KILL && self.drain_ns(task) > 0 && (task.is_draining || is_passing())
+    }
+
+    /// Returns when a draining task's node should be told to stop it.
+    pub(crate) fn drain_deadline(&self, task: &Task) -> Option<Timestamp> {
+        let since = task.stopping_since.filter(|_| task.is_draining)?;
+        Some(since.plus(self.drain_ns(task)))
+    }
+
+    fn drain_ns(&self, task: &Task) -> u64 {
+        let is_served = self.cluster().is_some();
+        let service = self.services.get(task.service.object()).filter(|_| is_served);
+        service.and_then(|service| labels::drain_ns(&service.spec.labels).ok()).unwrap_or(0)
+    }
+}
+
+/// Returns the port on its node at which a task is listed.
+fn listed_port(service: &Service, task: &Task) -> Option<u16> {
+    let selected = labels::port(&service.spec.labels).ok()?;
+    let Some(image) = &service.task_spec(task.spec_index)?.image else { return selected };
+    let ports = &image.options.ports;
+    let port = match selected {
+        Some(_) if image.options.network == Network::Host => return selected,
+        Some(number) => {
+            let by_target = ports.iter().find(|port| port.target == number);
+            by_target.or_else(|| ports.iter().find(|port| port.published == number))
+        }
+        None => ports.first(),
+    }?;
+    if port.published != 0 {
+        return Some(port.published);
+    }
+    let is_same = |one: &&Port| (one.protocol, one.target) == (port.protocol, port.target);
+    let reported = task.status.container.as_ref()?.ports.iter().find(is_same)?;
+    Some(reported.published).filter(|number| *number != 0)
+}
