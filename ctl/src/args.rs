@@ -233,7 +233,7 @@ pub(crate) enum SwarmCommand {
         /// Recover the cluster from this manager when the others are permanently lost. They will be
         /// rejected if they return
         #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
-        #[arg(conflicts_with_all = ["api_addr", "api_name"])]
+        #[arg(conflicts_with_all = ["api_addr", "api_name", "consul_addr", "dns_addr"])]
         force_new_cluster: bool,
         /// Do not ask for confirmation
         #[arg(short, long)]

@@ -430,6 +430,8 @@ fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
         cert_expiry_secs: args.cert_expiry,
         api: args.has_api_settings().then(|| v1::ApiPortChange {
             addr: args.api_addr.clone(),
+            consul_addr: args.consul_addr.clone(),
+            dns_addr: args.dns_addr.clone(),
             sets_names: !args.api_name.is_empty(),
             names: if args.api_name == ["none"] { Vec::new() } else { args.api_name.clone() },
             secrets: None,

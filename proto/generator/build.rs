@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "coffer/v1/audit.proto",
     "coffer/v1/kv.proto",
     "coffer/v1/policy.proto",
+    "coffer/v1/consul.proto",
     "coffer/v1/control.proto",
     "coffer/v1/monitor.proto",
     "coffer/v1/peers.proto",

@@ -8,6 +8,7 @@ pub mod bad_disk;
 pub mod binaries;
 pub mod cluster;
 pub mod console;
+pub mod consul_api;
 pub mod daemon;
 pub mod databases;
 pub mod disk;

@@ -193,6 +193,11 @@ pub const WARNINGS: &[Warning] = &[
         "every_manager_follows_the_api_port_setting",
     ),
     other(
+        "manager {name} cannot serve Consul's API or DNS",
+        &[],
+        "consul_port_follows_its_setting",
+    ),
+    other(
         "manager {name} cannot load the API port's new certificate",
         &[],
         "operators_certificate_is_reloaded_when_rotated",

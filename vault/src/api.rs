@@ -6,6 +6,7 @@ mod acme;
 mod admission;
 mod authorize;
 mod authorize_node;
+mod blocking;
 mod close_signal;
 pub(crate) mod cluster;
 mod connection_revocation;

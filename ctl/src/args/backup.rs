@@ -123,6 +123,14 @@ pub(crate) struct SwarmSettingsArgs {
     /// replaces the current list)
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) api_name: Vec<String>,
+    /// Address on which every manager serves Consul's API over TLS: IP:PORT, PORT or 'none'
+    /// (initially none). A loopback address may start with http:// to turn TLS off
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) consul_addr: Option<String>,
+    /// Address on which every manager serves DNS for NAME.service.consul, without authentication:
+    /// IP:PORT, PORT or 'none' (initially none)
+    #[arg(long, value_name = "ADDR")]
+    pub(crate) dns_addr: Option<String>,
 }
 
 impl SwarmSettingsArgs {
@@ -135,7 +143,10 @@ impl SwarmSettingsArgs {
     }
 
     pub(crate) fn has_api_settings(&self) -> bool {
-        self.api_addr.is_some() || !self.api_name.is_empty()
+        self.api_addr.is_some()
+            || !self.api_name.is_empty()
+            || self.consul_addr.is_some()
+            || self.dns_addr.is_some()
     }
 }
 

@@ -17,6 +17,9 @@ struct PortJson<'a> {
     names: &'a [String],
     cert: Option<&'a str>,
     key: Option<&'a str>,
+    consul_addr: &'a str,
+    #[serde(rename = "DNSAddr")]
+    dns_addr: &'a str,
     managers: Vec<ManagerRow<'a>>,
 }
 
@@ -29,20 +32,24 @@ struct ManagerRow<'a> {
     addr: &'a str,
     #[serde(rename = "URL")]
     url: &'a str,
+    #[serde(rename = "ConsulURL")]
+    consul_url: &'a str,
     status: &'a str,
 }
 
 impl<'a> ManagerRow<'a> {
-    fn of(manager: &'a ApiPortManager) -> Self {
+    fn of(manager: &'a ApiPortManager, port: &ApiPortResponse) -> Self {
         let listener = manager.listener.as_ref();
+        let consul_url = listener.map_or("", |one| &one.consul_url);
+        let has_discovery = !consul_url.is_empty() || port.dns_addr != "none";
         let status = match listener {
             None => "unknown: no response",
             Some(listener) if !listener.problem.is_empty() => &listener.problem,
-            Some(listener) if listener.addr.is_empty() => "off",
+            Some(listener) if listener.addr.is_empty() && !has_discovery => "off",
             Some(_) => "listening",
         };
         let (addr, url) = listener.map_or(("", ""), |one| (&one.addr, &one.url));
-        Self { id: &manager.node_id, hostname: &manager.hostname, addr, url, status }
+        Self { id: &manager.node_id, hostname: &manager.hostname, addr, url, consul_url, status }
     }
 }
 
@@ -57,12 +64,14 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
     }
     let (cert, key) = port.secrets.as_ref().map(|one| (&*one.chain, &*one.key)).unzip();
     if format.is_json() {
-        let managers = port.managers.iter().map(ManagerRow::of).collect();
+        let managers = port.managers.iter().map(|one| ManagerRow::of(one, &port)).collect();
         return Ok(out::json(&PortJson {
             addr: &port.addr,
             names: &port.names,
             cert,
             key,
+            consul_addr: &port.consul_addr,
+            dns_addr: &port.dns_addr,
             managers,
         })?);
     }
@@ -71,9 +80,10 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
         Some((cert, key)) => format!("secret {cert}, with the key in secret {key}"),
         None => "issued by the cluster".to_owned(),
     };
+    let discovery = format!("Consul API:   {}\nDNS:          {}", port.consul_addr, port.dns_addr);
     let (addr, managers) = (&port.addr, manager_table(&port));
     Ok(out::line(format_args!(
-        "Address:      {addr}\nNames:        {names}\nCertificate:  {certificate}\n\n{managers}"
+        "Address:      {addr}\nNames:        {names}\nCertificate:  {certificate}\n{discovery}\n\n{managers}"
     ))?)
 }
 
@@ -85,18 +95,22 @@ pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
     if let Some(failed) = listeners().find(|one| !one.problem.is_empty()) {
         return Err(SwarmError::ApiPortFailed(failed.problem.clone()).into());
     }
-    if listeners().any(|one| !one.addr.is_empty()) {
+    if listeners().any(|one| !one.addr.is_empty() || one.consul_url.starts_with("https:")) {
         out::progress("\nTo get the CA that HTTPS clients must trust, run: coffer swarm api --ca")?;
     }
     Ok(())
 }
 
 fn manager_table(port: &ApiPortResponse) -> String {
-    let managers = port.managers.iter().map(ManagerRow::of);
+    let managers = port.managers.iter().map(|one| ManagerRow::of(one, port));
     let mut rows: Vec<_> =
-        managers.map(|one| [one.hostname, one.addr, one.url, one.status]).collect();
+        managers.map(|one| [one.hostname, one.addr, one.url, one.consul_url, one.status]).collect();
     rows.sort_unstable();
-    rows.insert(0, ["MANAGER", "API ADDRESS", "URL", "STATUS"]);
-    let rows: Vec<_> = rows.iter().map(|row| row.map(str::to_owned).to_vec()).collect();
+    rows.insert(0, ["MANAGER", "API ADDRESS", "URL", "CONSUL URL", "STATUS"]);
+    let cells = |[name, addr, url, consul, status]: [&str; 5]| {
+        let consul = (port.consul_addr != "none").then_some(consul);
+        [name, addr, url].into_iter().chain(consul).chain([status]).map(str::to_owned).collect()
+    };
+    let rows: Vec<Vec<_>> = rows.into_iter().map(cells).collect();
     table::layout(&rows).trim_end().to_owned()
 }

@@ -18,12 +18,14 @@ use crate::wait::WAIT_TIMEOUT;
 use crate::{Node, wait_for};
 
 const TOKEN_HEADER: &str = "X-Vault-Token";
+const CONSUL_TOKEN_HEADER: &str = "X-Consul-Token";
 
 /// A server's address and the headers to send to it. All paths are relative to `/v1/`.
 #[derive(Clone)]
 pub struct Client {
     transport: Transport,
     headers: Vec<(String, String)>,
+    token_header: &'static str,
 }
 
 #[derive(Clone)]
@@ -56,13 +58,29 @@ impl Client {
     /// Waits for a manager's API port, and returns a client without a token.
     #[track_caller]
     pub fn of(node: &Node) -> Self {
+        Self::tls(node, api_addr(node))
+    }
+
+    /// Returns a client for Consul's API over plain HTTP, served by Coffer or by Consul.
+    pub fn consul(addr: impl Into<String>) -> Self {
+        Self { token_header: CONSUL_TOKEN_HEADER, ..Self::plain(addr.into()) }
+    }
+
+    /// Returns a client for a manager with `--consul-addr 8500`.
+    #[track_caller]
+    pub fn consul_tls(node: &Node) -> Self {
+        Self { token_header: CONSUL_TOKEN_HEADER, ..Self::tls(node, crate::consul_api::addr(node)) }
+    }
+
+    #[track_caller]
+    fn tls(node: &Node, addr: String) -> Self {
         let pem = node.coffer(&["swarm", "api", "--ca"]).assert_ok();
         let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&pem).unwrap().remove(0).into()).unwrap();
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let ca = node.scratch().file(&format!("api-{}.pem", random_name()), pem.as_bytes());
-        let transport = Transport::Tls { addr: api_addr(node), ca, config: Arc::new(config) };
-        let client = Self { transport, headers: Vec::new() };
+        let transport = Transport::Tls { addr, ca, config: Arc::new(config) };
+        let client = Self { transport, headers: Vec::new(), token_header: TOKEN_HEADER };
         wait_for("the API port", || client.try_send("GET", "sys/health", b""));
         client
     }
@@ -75,19 +93,23 @@ impl Client {
 
     /// Returns a client for a node's Unix socket, without a token.
     pub fn socket(node: &Node) -> Self {
-        Self { transport: Transport::Socket(node.socket()), headers: Vec::new() }
+        Self {
+            transport: Transport::Socket(node.socket()),
+            headers: Vec::new(),
+            token_header: TOKEN_HEADER,
+        }
     }
 
     pub(super) fn plain(addr: String) -> Self {
-        Self { transport: Transport::Plain(addr), headers: Vec::new() }
+        Self { transport: Transport::Plain(addr), headers: Vec::new(), token_header: TOKEN_HEADER }
     }
 
     pub fn with_token(&self, token: &str) -> Self {
-        self.with_header(TOKEN_HEADER, token)
+        self.with_header(self.token_header, token)
     }
 
     pub fn without_token(&self) -> Self {
-        self.without_header(TOKEN_HEADER)
+        self.without_header(self.token_header)
     }
 
     /// Returns a copy that sends this header, instead of any earlier one with the same name.
@@ -104,7 +126,10 @@ impl Client {
     }
 
     pub fn token(&self) -> Option<&str> {
-        self.headers.iter().find(|(name, _)| name == TOKEN_HEADER).map(|(_, token)| token.as_str())
+        self.headers
+            .iter()
+            .find(|(name, _)| name == self.token_header)
+            .map(|(_, token)| token.as_str())
     }
 
     /// Returns the value for `VAULT_ADDR`.
@@ -194,6 +219,17 @@ impl Client {
 impl Connection {
     /// Sends a request. Returns `None` if the server closes the connection without a response.
     pub fn send(&mut self, method: &str, path: &str, body: &[u8]) -> Option<Reply> {
+        self.start(method, path, body);
+        self.receive(method != "HEAD")
+    }
+
+    /// Waits for the response to the request that `start` sent.
+    pub fn finish(&mut self) -> Option<Reply> {
+        self.receive(true)
+    }
+
+    /// Sends a request without waiting for its response.
+    pub fn start(&mut self, method: &str, path: &str, body: &[u8]) {
         let host = match &self.client.transport {
             Transport::Tls { addr, .. } | Transport::Plain(addr) => addr,
             Transport::Socket(_) => "localhost",
@@ -205,7 +241,6 @@ impl Connection {
         head += &format!("Content-Length: {}\r\n\r\n", body.len());
         // The server may refuse the request before it has read the whole body.
         self.stream.get_mut().write_all(&[head.as_bytes(), body].concat()).ok();
-        self.receive(method != "HEAD")
     }
 
     fn receive(&mut self, has_body: bool) -> Option<Reply> {

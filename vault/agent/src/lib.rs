@@ -268,7 +268,7 @@ impl Agent {
             volumes.expect(&facts.service_name, id);
         }
         let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
-        let job = run::Job { node_ports: role.node_ports(), api_port: role.api_port(), ..job };
+        let job = run::Job { node_ports: role.node_ports(), api_ports: role.api_ports(), ..job };
         self.begin(job, TaskOrigin::New(Arc::clone(work)), Order::Run);
     }
 
@@ -306,7 +306,7 @@ impl Agent {
             charge,
             here,
             node_ports,
-            api_port: None,
+            api_ports: Vec::new(),
             containers,
         }
     }

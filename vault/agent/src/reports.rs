@@ -55,10 +55,11 @@ impl RoleHandle {
         ports.into_iter().collect()
     }
 
-    /// Returns the cluster's API port, if it is on and this node is a manager.
-    pub(super) fn api_port(&self) -> Option<u16> {
-        let Self::Manager(manager) = self else { return None };
-        manager.consensus().with_state(|state| state.cluster()?.settings.api.addr.port())
+    /// Returns the cluster's ports for the APIs and DNS, if this node is a manager.
+    pub(super) fn api_ports(&self) -> Vec<u16> {
+        let Self::Manager(manager) = self else { return Vec::new() };
+        let ports = manager.consensus().with_state(|it| Some(it.cluster()?.settings.api.ports()));
+        ports.into_iter().flatten().collect()
     }
 
     pub(super) fn works(&self) -> watch::Receiver<Arc<Work>> {

@@ -123,8 +123,8 @@ pub(super) struct Job {
     pub here: TemplateNode,
     /// The managers' node ports at the time the task starts. The task is blocked from using them.
     pub node_ports: Vec<u16>,
-    /// The API port at the time the task starts. The task may connect to it, but not bind it.
-    pub api_port: Option<u16>,
+    /// The API ports at the time the task starts. The task may connect to them, but not bind them.
+    pub api_ports: Vec<u16>,
     /// The tracker of this node's containers, if the task is a container and this node has a Docker
     /// Engine.
     pub containers: Option<Arc<Containers>>,

@@ -225,7 +225,7 @@ impl Job {
             hide: self.setup.hide.clone(),
             test: self.test(),
             variables: self.variables(),
-            confinement: self.setup.confiner.reserving(self.api_port).confine(
+            confinement: self.setup.confiner.reserving(&self.api_ports).confine(
                 &self.task.to_string(),
                 *limits,
                 &self.node_ports,

@@ -156,6 +156,8 @@ pub struct ApiFacts {
     /// The error from loading the TLS files, if any.
     pub trouble: Option<String>,
     pub listen_problem: Option<String>,
+    /// The error from opening the port for Consul's API or DNS, if any.
+    pub discovery_problem: Option<String>,
     /// The error from loading the certificate and key from secrets, if any.
     pub pair_problem: Option<String>,
 }
@@ -422,6 +424,14 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
             format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer swarm update --api-addr IP:PORT",
             Topic::on("api-address", name),
+        ));
+    }
+    if let Some(problem) = &facts.discovery_problem {
+        all.push(warning(
+            false,
+            format!("manager {name} cannot serve Consul's API or DNS: {problem}"),
+            "the manager keeps trying; free the port, or choose another with --consul-addr or --dns-addr",
+            Topic::on("consul-address", name),
         ));
     }
     if let Some(problem) = &facts.pair_problem {

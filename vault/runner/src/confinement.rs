@@ -85,11 +85,11 @@ impl Confiner {
         confiner
     }
 
-    /// Returns a copy that also prevents tasks from binding `port`.
+    /// Returns a copy that also prevents tasks from binding `ports`.
     #[must_use]
-    pub fn reserving(&self, port: Option<u16>) -> Self {
+    pub fn reserving(&self, ports: &[u16]) -> Self {
         let mut confiner = self.clone();
-        confiner.reserved_ports.extend(port);
+        confiner.reserved_ports.extend(ports);
         confiner
     }
 

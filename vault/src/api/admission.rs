@@ -12,11 +12,13 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
 use coffer_core::state::command::Actor;
 use coffer_manager::Manager;
+use coffer_pki::public::KeyDigest;
 use coffer_raft::{Freshness, View};
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 
+use super::blocking::can_block;
 use super::convert::request_context;
 use super::errors::OrStatus as _;
 use super::read_consistency;
@@ -31,7 +33,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a remote caller's stream checks that this manager has a majority, and how long each
 /// check may take. Their sum is below the documented limit of 30 s.
 const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of checking a caller's permissions.
 #[derive(Default)]
@@ -74,6 +76,8 @@ pub(super) async fn admit(
     }
     let answers_alone =
         matches!(call, Call::SwarmStatus | Call::MonitorHeartbeats | Call::MonitorOverview)
+            || call == Call::ConsulStatusDescribe
+            || can_block(call) && freshness == Freshness::Own
             || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
     let newest = if answers_alone {
         // Box this rare path, so that it does not enlarge every call's future.
@@ -132,6 +136,11 @@ impl Reader {
     pub(super) fn of<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
         let actor = request_context(request, &[])?.actor.unwrap_or(Actor::CLUSTER);
         Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
+    }
+
+    /// Returns the key or token that the caller authenticated with.
+    pub(super) fn key(&self) -> Option<KeyDigest> {
+        self.actor.key
     }
 
     /// Returns the caller's permissions in `state`. The daemon's own user has all of them, because

@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::admission::{Admission, admit};
+use super::blocking::{self, WaitContext, Waiters, can_block};
 use super::convert::{Admitted, Denied, DryRun, TouchedObjects};
 use super::listener::{Peer, Proof};
 use super::operator::logs;
@@ -41,6 +42,9 @@ const DETAIL_CHARS_MAX: usize = 255;
 /// Returns the memory and time limits for an operator's call. Calls that have their own queues or
 /// buffer their response reserve more memory.
 fn terms(call: Call) -> CallLimits {
+    if can_block(call) {
+        return blocking::LIMITS;
+    }
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditQuery => AUDIT_CALL_KIB,
@@ -62,13 +66,15 @@ fn terms(call: Call) -> CallLimits {
 pub(super) struct GateLayer {
     daemon: Arc<Daemon>,
     quotas: Quotas,
+    waiters: Arc<Waiters>,
     /// The main runtime, which runs Raft. It is the current runtime when the gate is created.
     main: Handle,
 }
 
 impl GateLayer {
     pub(super) fn new(daemon: Arc<Daemon>) -> Self {
-        Self { daemon, quotas: Quotas::default(), main: Handle::current() }
+        let waiters = Waiters::new(Arc::clone(&daemon));
+        Self { daemon, waiters, quotas: Quotas::default(), main: Handle::current() }
     }
 }
 
@@ -207,6 +213,14 @@ impl GateLayer {
                 freshness = Freshness::AtLeast(index);
             }
         }
+        if can_block(call) {
+            head.extensions.insert(WaitContext {
+                waiters: Arc::clone(&self.waiters),
+                payer: visit.key.unwrap_or(LimitKey::User(actor.uid)),
+                reserved: reserved.clone(),
+                allows_stale: freshness == Freshness::Own,
+            });
+        }
         head.extensions.insert(freshness);
         head.extensions.insert(visit.admitted.clone());
         Ok((Request::from_parts(head, body), reserved))
@@ -269,6 +283,9 @@ impl CallAudit {
         let key = self.key.map(|key| match key {
             LimitKey::Address(_) if self.call == Some(Call::AcmeSubmit) => LimitKey::AcmeClients,
             LimitKey::Address(_) => LimitKey::Strangers,
+            LimitKey::Identity(id) if code == Code::Ok && self.call.is_some_and(can_block) => {
+                LimitKey::Polls(id)
+            }
             _ => key,
         });
         let touched: Vec<ObjectId> = touched.map_or_else(

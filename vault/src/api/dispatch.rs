@@ -9,9 +9,9 @@ use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
-    events_server, kv_server, monitor_server, mounts_server, nodes_server, policy_server,
-    public_server, requests_server, rollouts_server, roots_server, secrets_server, services_server,
-    sessions_server, swarm_server, tokens_server, webhook_server,
+    consul_status_server, events_server, kv_server, monitor_server, mounts_server, nodes_server,
+    policy_server, public_server, requests_server, rollouts_server, roots_server, secrets_server,
+    services_server, sessions_server, swarm_server, tokens_server, webhook_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -63,6 +63,7 @@ impl Service<Request<Body>> for Dispatch {
             acme_keys_server::SERVICE_NAME => answer!(acme_keys_server::AcmeKeysServer),
             acme_server::SERVICE_NAME => answer!(acme_server::AcmeServer),
             public_server::SERVICE_NAME => answer!(public_server::PublicServer),
+            consul_status_server::SERVICE_NAME => answer!(consul_status_server::ConsulStatusServer),
             roots_server::SERVICE_NAME => answer!(roots_server::RootsServer),
             requests_server::SERVICE_NAME => answer!(requests_server::RequestsServer),
             sessions_server::SERVICE_NAME => answer!(sessions_server::SessionsServer),

@@ -10,6 +10,7 @@ mod backup;
 mod cert_authority;
 mod certificates;
 mod certs;
+mod consul_status;
 mod events;
 mod holders;
 mod kv;

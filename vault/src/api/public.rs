@@ -31,7 +31,7 @@ use super::connection_slots::ConnectionSlots;
 use super::listener::{Peer, Proof};
 use super::vault::{self, VaultServer};
 use crate::node::Daemon;
-use payer::Payer;
+pub(super) use payer::Payer;
 
 /// The limit on connections without a client certificate, counted by source address. It is separate
 /// so that a fleet of ACME clients and people who are logging in do not evict each other.
@@ -40,7 +40,7 @@ const ANONYMOUS: Share = Share { total: 512, each: 256 };
 const WITH_TOKEN: Share = Share { total: 1_024, each: 512 };
 pub(super) const CONNECTIONS_MAX: usize = ANONYMOUS.total + WITH_TOKEN.total;
 /// The size limit for a request's line and headers.
-const HEADER_BYTES_MAX: usize = 16 << 10;
+pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
 /// The size limit for an anonymous body. The largest is an ACME request with an encoded CSR.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long to wait for the next request's headers, and then for its body. ACME clients keep their
@@ -50,7 +50,7 @@ pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// The age at which a connection is closed even if the client has not read its response.
 const LIFETIME: Duration = Duration::from_mins(2);
-const NEEDS_TLS: &str = "this request requires TLS: use https://";
+pub(super) const NEEDS_TLS: &str = "this request requires TLS: use https://";
 
 /// The sender of a request. Handlers extract it as `Extension<PublicClient>`.
 #[derive(Clone, Debug)]

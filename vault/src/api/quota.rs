@@ -45,6 +45,11 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
+    /// Returns the memory to the quota while the call waits. Its response reserves memory again.
+    pub(super) fn release(&self) {
+        *self.permit.lock() = None;
+    }
+
     /// Grows the reservation to at least `kib`.
     fn hold(&self, kib: usize) -> Result<(), Status> {
         let mut permit = self.permit.lock();

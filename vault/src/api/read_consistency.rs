@@ -6,6 +6,8 @@ use coffer_raft::Freshness;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Request, Status};
 
+use super::blocking::can_block;
+
 /// The name of the header. Its value is either `stale` or a log index that the response must
 /// reflect.
 const HEADER: &str = "coffer-read";
@@ -15,7 +17,7 @@ const STALE: &str = "stale";
 /// that the header is never silently ignored.
 pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status> {
     let Some(value) = headers.get(HEADER) else { return Ok(Freshness::Newest) };
-    if !allows_stale(call) {
+    if !allows_stale(call) && !can_block(call) {
         return Err(Status::invalid_argument(
             "coffer-read: this call always uses the latest state",
         ));

@@ -4,6 +4,7 @@
 
 mod certificate;
 mod client;
+mod consul;
 mod files;
 mod port;
 pub(super) mod secret_pair;
@@ -36,8 +37,9 @@ use super::vault::{self, VaultServer};
 use crate::node::Daemon;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
+use consul::ConsulServer;
 use files::{ClientTrust, Files, LoadedFiles};
-use port::Port;
+use port::{Port, Socket};
 use visitor::RemoteCaller;
 
 pub(crate) use files::TlsFiles;
@@ -102,7 +104,11 @@ struct RemoteServer {
     slots: Arc<ConnectionSlots>,
     servers: Servers,
     public: PublicServer,
+    consul: ConsulServer,
 }
+
+/// A new connection, its source, and its permit to stay open.
+type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
 
 /// A connection after its handshake.
 enum Arrival {
@@ -145,6 +151,7 @@ impl Remote {
             slots: ConnectionSlots::new(CONNECTIONS),
             servers,
             public: PublicServer::new(daemon, vault),
+            consul: ConsulServer::new(daemon),
         };
         // Open the port before the first local call can ask for its address.
         self.refresh(&server).await;
@@ -172,16 +179,21 @@ impl Remote {
         let mut looks = interval(RECHECK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let accepting = async {
-                let socket = self.port.socket()?;
-                Some((accept(&socket.listener, &open).await, socket.open.subscribe()))
-            };
-            let accepted = tokio::select! {
-                Some(accepted) = accepting => Some(accepted),
-                _ = looks.tick() => None,
+            // Choose the protocol now, because `refresh` may replace the socket.
+            let tls = (!self.port.is_consul_plain()).then(|| server.acceptor.clone());
+            let (accepted, is_consul) = tokio::select! {
+                Some(one) = accept_on(self.port.socket(), &open) => (Some(one), false),
+                Some(one) = accept_on(self.port.consul_socket(), &server.consul.open) => {
+                    (Some(one), true)
+                }
+                _ = looks.tick() => (None, false),
             };
             self.refresh(&server).await;
             match accepted {
+                Some((Ok(accepted), socket_open)) if is_consul => {
+                    let serving = Arc::clone(&server).serve_consul(accepted, tls);
+                    tokio::spawn(until_drained(serving.boxed(), socket_open));
+                }
                 Some((Ok((stream, from, permit)), socket_open)) => {
                     let slot = arriving.take(from.ip());
                     let serving = Arc::clone(&server).serve_connection(stream, from, slot, permit);
@@ -205,10 +217,23 @@ async fn until_drained(serving: impl Future<Output = ()>, mut socket_open: watch
     }
 }
 
-async fn accept(
-    listener: &TcpListener,
+fn set_options(stream: &TcpStream) -> io::Result<()> {
+    set_socket_keepalive(stream, true)?;
+    set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    set_tcp_keepintvl(stream, KEEPALIVE_IDLE / 3)?;
+    stream.set_nodelay(true)
+}
+
+/// Accepts a connection if there is a socket, and subscribes to the socket's closing.
+async fn accept_on(
+    socket: Option<&Socket>,
     open: &Arc<Semaphore>,
-) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
+) -> Option<(io::Result<Accepted>, watch::Receiver<()>)> {
+    let socket = socket?;
+    Some((accept(&socket.listener, open).await, socket.open.subscribe()))
+}
+
+async fn accept(listener: &TcpListener, open: &Arc<Semaphore>) -> io::Result<Accepted> {
     let permit = Arc::clone(open).acquire_owned().await.map_err(io::Error::other)?;
     let (stream, from) = listener.accept().await?;
     Ok((stream, from, permit))
@@ -261,6 +286,11 @@ impl RemoteServer {
         serving.await;
     }
 
+    async fn serve_consul(self: Arc<Self>, accepted: Accepted, tls: Option<TlsAcceptor>) {
+        let (stream, from, _open) = accepted;
+        self.consul.serve(stream, tls, from.ip().to_canonical()).await;
+    }
+
     async fn serve_caller(
         &self,
         stream: TlsStream<TcpStream>,
@@ -286,11 +316,7 @@ impl RemoteServer {
     }
 
     async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<Arrival> {
-        set_socket_keepalive(&stream, true)
-            .and_then(|()| set_tcp_keepidle(&stream, KEEPALIVE_IDLE))
-            .and_then(|()| set_tcp_keepintvl(&stream, KEEPALIVE_IDLE / 3))
-            .ok()?;
-        stream.set_nodelay(true).ok()?;
+        set_options(&stream).ok()?;
         let (deadline, mut first) = (Instant::now() + HANDSHAKE_DEADLINE, [0]);
         timeout_at(deadline, stream.peek(&mut first)).await.ok()?.ok()?;
         if first != [TLS_HANDSHAKE_RECORD] {

@@ -1,5 +1,6 @@
 //! Connects Vault's HTTP API to the gate. This module determines who sent each request and limits
 //! the memory that it uses, and the `coffer-vault` crate translates it into calls.
+//! Consul's API has the same tokens and limits, so it uses this server with another `Adapter`.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,6 +19,7 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
 use coffer_os::clock;
 use coffer_pki::public::KeyDigest;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -39,9 +41,26 @@ const CHUNK_BYTES: usize = 16 << 10;
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The translation of an HTTP API into calls.
+pub(super) struct Adapter {
+    pub name: &'static str,
+    /// Returns whether a path needs no token.
+    pub is_public: fn(&str) -> bool,
+    pub respond: fn(coffer_vault::Channel, Request<Body>) -> BoxFuture<'static, Response>,
+    pub error: fn(&Status) -> Response,
+}
+
+const VAULT: Adapter = Adapter {
+    name: "Vault",
+    is_public: coffer_vault::is_public,
+    respond: |channel, request| Box::pin(coffer_vault::respond(channel, request)),
+    error: coffer_vault::error,
+};
+
 /// The server for Vault's API, shared by the socket and the API port.
 pub(super) struct VaultServer {
     daemon: Arc<Daemon>,
+    adapter: Adapter,
     calls: Gate<Dispatch>,
     requests: Quotas,
     responses: Quotas,
@@ -49,7 +68,12 @@ pub(super) struct VaultServer {
 
 impl VaultServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Arc<Self> {
+        Self::with_adapter(daemon, VAULT)
+    }
+
+    pub(super) fn with_adapter(daemon: &Arc<Daemon>, adapter: Adapter) -> Arc<Self> {
         Arc::new(Self {
+            adapter,
             daemon: Arc::clone(daemon),
             calls: GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon))),
             requests: Quotas::default(),
@@ -62,7 +86,7 @@ impl VaultServer {
     pub(super) async fn identify(&self, head: &mut Parts, of: &Peer) -> Result<Peer, Status> {
         let token = coffer_vault::take_token(&mut head.headers);
         let address = of.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        if coffer_vault::is_public(head.uri.path()) {
+        if (self.adapter.is_public)(head.uri.path()) {
             return Ok(Peer::remote(Proof::Anonymous, of.counted_as, address));
         }
         if token.is_none() && of.proof != Some(Proof::Anonymous) {
@@ -99,7 +123,8 @@ impl VaultServer {
         self.daemon.meters().calls.count(code);
         let node = self.daemon.manager().ok().map(|manager| manager.node_id());
         let actor = Actor { uid: REMOTE_UID, address: Some(address), node, ..Actor::CLUSTER };
-        let attribution = Attribution::of(rights, None, format!("Vault API: {reason}"));
+        let attribution =
+            Attribution::of(rights, None, format!("{} API: {reason}", self.adapter.name));
         let record = Record::new(clock::now(), actor, attribution);
         let record = Record { outcome: code.unsigned_abs(), ..record };
         // An aggregated record names one identity, so it must not count other callers' requests.
@@ -121,7 +146,7 @@ impl VaultServer {
             if !body.is_end_stream() {
                 tokio::spawn(timeout(DISCARD_TIMEOUT, discard(body)));
             }
-            coffer_vault::error(&status)
+            (self.adapter.error)(&status)
         })
     }
 
@@ -141,7 +166,7 @@ impl VaultServer {
         });
         let (channel, request) =
             (coffer_vault::Channel::new(calls), Request::from_parts(head, body));
-        self.meter(key, Box::pin(coffer_vault::respond(channel, request)).await).await
+        self.meter(key, (self.adapter.respond)(channel, request).await).await
     }
 
     /// Reads a body, once the sender's quota has room for it.

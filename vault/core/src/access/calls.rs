@@ -189,6 +189,7 @@ calls! {
     AcmeNonce = 453, "/coffer.v1.Acme/Nonce", CallRule::Login;
     AcmeSubmit = 454, "/coffer.v1.Acme/Submit", CallRule::Login;
     AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
+    ConsulStatusDescribe = 700, "/coffer.v1.ConsulStatus/Describe", CallRule::Authenticated;
     PublicHealth = 560, "/coffer.v1.Public/Health", CallRule::Login;
     PublicDownload = 561, "/coffer.v1.Public/Download", CallRule::Login;
     KvGet = 500, "/coffer.v1.Kv/Get", CallRule::Right(Read, Secret);

@@ -1,4 +1,5 @@
-//! The settings of the API port, on which every manager serves other machines.
+//! The settings of the ports on which every manager serves other machines: the API port, Consul's
+//! API and DNS.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,6 +17,8 @@ pub struct ApiSettings {
     pub addr: ApiAddr,
     pub names: ApiNames,
     pub certificate: ApiCertificate,
+    pub consul: ConsulAddr,
+    pub dns: ApiAddr,
 }
 
 /// A partial update to the API port's settings. Unset fields keep their current values.
@@ -24,6 +27,8 @@ pub struct ApiChange {
     pub addr: Option<ApiAddr>,
     pub names: Option<ApiNames>,
     pub certificate: Option<ApiCertificate>,
+    pub consul: Option<ConsulAddr>,
+    pub dns: Option<ApiAddr>,
 }
 
 /// The address that managers listen on.
@@ -34,6 +39,14 @@ pub enum ApiAddr {
     /// A port on the IP address that each manager advertises to other nodes.
     Advertised(u16),
     Fixed(SocketAddr),
+}
+
+/// The address of Consul's API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsulAddr {
+    pub addr: ApiAddr,
+    /// Whether the port serves HTTP without TLS.
+    pub is_plain: bool,
 }
 
 /// The host names and addresses that clients use, other than each manager's own address.
@@ -59,16 +72,61 @@ pub enum ApiSettingsError {
     Name,
     #[error("the API port can have at most {NAMES_MAX} names")]
     TooManyNames,
+    #[error("invalid --consul-addr: expected [http://]IP:PORT, PORT or none, such as 0.0.0.0:8501")]
+    ConsulAddr,
+    #[error("--consul-addr allows http:// only on loopback: use http://127.0.0.1:8500, or TLS")]
+    PlainHttp,
+    #[error("invalid --dns-addr: expected IP:PORT, PORT or none, such as 8600")]
+    DnsAddr,
 }
 
 impl ApiSettings {
     /// Applies the settings that are present in `change`.
     pub fn apply(&mut self, change: ApiChange) {
         self.addr = change.addr.unwrap_or(self.addr);
+        self.consul = change.consul.unwrap_or(self.consul);
+        self.dns = change.dns.unwrap_or(self.dns);
         self.certificate = change.certificate.unwrap_or(self.certificate);
         if let Some(names) = change.names {
             self.names = names;
         }
+    }
+
+    /// Returns whether the catalog is served, over HTTP or DNS.
+    pub fn has_discovery(&self) -> bool {
+        self.consul.addr != ApiAddr::Off || self.dns != ApiAddr::Off
+    }
+
+    /// Returns the numbers of the ports that are on.
+    pub fn ports(&self) -> impl Iterator<Item = u16> + use<> {
+        [self.addr, self.consul.addr, self.dns].into_iter().filter_map(ApiAddr::port)
+    }
+}
+
+impl ConsulAddr {
+    /// Parses an `ApiAddr` with an optional scheme.
+    pub fn parse(text: &str) -> Result<Self, ApiSettingsError> {
+        let plain = text.strip_prefix("http://");
+        let rest = plain.or_else(|| text.strip_prefix("https://")).filter(|rest| *rest != "none");
+        let addr = ApiAddr::parse(rest.unwrap_or(text)).or(Err(ApiSettingsError::ConsulAddr))?;
+        let parsed = Self { addr, is_plain: plain.is_some() };
+        parsed.resolve("").map(|_| parsed)
+    }
+
+    /// Like `ApiAddr::resolve`, but fails if tokens would cross a network unencrypted.
+    pub fn resolve(self, node_addr: &str) -> Result<Option<SocketAddr>, ApiSettingsError> {
+        match self.addr.resolve(node_addr) {
+            Some(addr) if self.is_plain && !addr.ip().is_loopback() => {
+                Err(ApiSettingsError::PlainHttp)
+            }
+            addr => Ok(addr),
+        }
+    }
+}
+
+impl fmt::Display for ConsulAddr {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}{}", if self.is_plain { "http://" } else { "" }, self.addr)
     }
 }
 
@@ -143,6 +201,16 @@ impl ApiCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plain_http_is_allowed_only_on_loopback() {
+        for text in ["none", "0.0.0.0:8501", "http://[::1]:8500", "http://8500"] {
+            assert_eq!(ConsulAddr::parse(text).unwrap().to_string(), text);
+        }
+        assert_eq!(ConsulAddr::parse("http://0.0.0.0:8500"), Err(ApiSettingsError::PlainHttp));
+        let advertised = ConsulAddr::parse("http://8500").unwrap();
+        assert_eq!(advertised.resolve("10.0.0.1:2377"), Err(ApiSettingsError::PlainHttp));
+    }
 
     #[test]
     fn bare_port_uses_the_advertised_address() {

@@ -21,6 +21,9 @@ pub enum LimitKey {
     Strangers,
     /// All ACME clients. The audit log counts them separately, so that they hide no failed logins.
     AcmeClients,
+    /// An identity's successful reads through Consul's API. The audit log counts them separately,
+    /// so that they hide none of its other calls.
+    Polls(ObjectId),
     Node(NodeId),
     /// All callers with a manager certificate for an unknown key. They are counted together because
     /// anyone with the root CA key can create any number of them.

@@ -42,6 +42,27 @@ pub struct PortStatus {
     pub listen_problem: Option<String>,
     /// The error from loading the certificate and key from secrets, if any.
     pub pair_problem: Option<String>,
+    /// The port of Consul's API, which has the same names and certificate.
+    pub consul: Option<ApiPort>,
+    pub is_consul_plain: bool,
+    pub consul_problem: Option<String>,
+    pub dns_problem: Option<String>,
+}
+
+impl PortStatus {
+    /// Returns the names for this manager's certificate, or `None` if no port is open.
+    pub fn certificate_names(&self, node_addr: &str) -> Option<Vec<String>> {
+        let lists = self.port.iter().chain(&self.consul).map(|port| port.names(node_addr));
+        lists.reduce(|first, mut second| {
+            second.retain(|name| !first.contains(name));
+            [first, second].concat()
+        })
+    }
+
+    /// Returns the error from opening the port for Consul's API or DNS, if any.
+    pub fn discovery_problem(&self) -> Option<String> {
+        self.consul_problem.as_ref().or(self.dns_problem.as_ref()).cloned()
+    }
 }
 
 /// The address and names of the API port.
@@ -159,6 +180,7 @@ impl Clients {
             without_purpose: lately.map(shown).collect(),
             trouble: known.trouble.clone(),
             listen_problem: known.status.listen_problem.clone(),
+            discovery_problem: known.status.discovery_problem(),
             pair_problem: known.status.pair_problem.clone(),
         }
     }

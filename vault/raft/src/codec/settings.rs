@@ -1,6 +1,8 @@
 //! Encoding of the cluster settings.
 
-use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames, ApiSettings};
+use coffer_core::cluster::api_port::{
+    ApiAddr, ApiCertificate, ApiChange, ApiNames, ApiSettings, ConsulAddr,
+};
 use coffer_core::cluster::settings::{Settings, SettingsChange};
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
@@ -11,8 +13,14 @@ use super::CodecError;
 /// Encodes the settings. Returns `None` for the defaults, so that the field is omitted from the
 /// cluster record.
 pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
-    let ApiSettings { addr, names, certificate } = settings.api.clone();
-    let api = ApiChange { addr: Some(addr), names: Some(names), certificate: Some(certificate) };
+    let ApiSettings { addr, names, certificate, consul, dns } = settings.api.clone();
+    let api = ApiChange {
+        addr: Some(addr),
+        names: Some(names),
+        certificate: Some(certificate),
+        consul: Some(consul).filter(|it| it.addr != ApiAddr::Off),
+        dns: Some(dns).filter(|it| *it != ApiAddr::Off),
+    };
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,
         keep_deleted_secs: settings.keep_deleted_secs,
@@ -73,6 +81,8 @@ fn api_to(change: &ApiChange) -> Option<stored::ChangeApiPort> {
     let secrets = change.certificate.and_then(ApiCertificate::secrets);
     (*change != ApiChange::default()).then(|| stored::ChangeApiPort {
         addr: change.addr.map(|addr| addr.to_string()),
+        consul_addr: change.consul.map(|addr| addr.to_string()),
+        dns_addr: change.dns.map(|addr| addr.to_string()),
         sets_names: change.names.is_some(),
         names: change.names.iter().flat_map(ApiNames::as_slice).cloned().collect(),
         sets_secrets: change.certificate.is_some(),
@@ -91,6 +101,13 @@ fn api_from(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
     };
     Ok(ApiChange {
         addr: stored.addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?,
+        consul: stored
+            .consul_addr
+            .as_deref()
+            .map(ConsulAddr::parse)
+            .transpose()
+            .map_err(invalid)?,
+        dns: stored.dns_addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?,
         names: stored.sets_names.then_some(ApiNames::parse(&stored.names).map_err(invalid)?),
         certificate: stored.sets_secrets.then_some(certificate),
     })

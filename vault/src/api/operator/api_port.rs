@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
-use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames};
+use coffer_core::cluster::api_port::{
+    ApiAddr, ApiCertificate, ApiChange, ApiNames, ApiSettingsError, ConsulAddr,
+};
 use coffer_core::secret::Class;
 use coffer_core::state::State;
 use coffer_manager::reports::PeerReport;
@@ -24,7 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) fn parse_change(change: &v1::ApiPortChange) -> Result<ApiChange, Status> {
     let addr = change.addr.as_deref().map(ApiAddr::parse).transpose().map_err(invalid)?;
     let names = change.sets_names.then(|| ApiNames::parse(&change.names));
-    Ok(ApiChange { addr, names: names.transpose().map_err(invalid)?, certificate: None })
+    let consul = change.consul_addr.as_deref().map(ConsulAddr::parse).transpose();
+    let dns = change.dns_addr.as_deref().map(ApiAddr::parse).transpose();
+    Ok(ApiChange {
+        addr,
+        consul: consul.map_err(invalid)?,
+        dns: dns.map_err(|_| invalid(ApiSettingsError::DnsAddr))?,
+        names: names.transpose().map_err(invalid)?,
+        certificate: None,
+    })
 }
 
 /// Looks up the secrets, and checks that they hold a certificate and its key.
@@ -69,6 +79,8 @@ pub(super) async fn describe(
     let api = state.cluster().map(|cluster| cluster.settings.api.clone()).unwrap_or_default();
     Ok(v1::ApiPortResponse {
         addr: api.addr.to_string(),
+        consul_addr: api.consul.to_string(),
+        dns_addr: api.dns.to_string(),
         names: api.names.as_slice().to_vec(),
         secrets: secret_names(&state, &manager.rights(&state, context), api.certificate),
         ca: client_ca(manager, &state),
@@ -114,9 +126,16 @@ async fn listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
 pub(in crate::api) fn own_listener(manager: &Manager, state: &State) -> v1::ApiListener {
     let status = manager.meters().clients.port_status();
     let node_addr = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
+    let discovery_problem = status.discovery_problem();
+    let consul_url = match &status.consul {
+        Some(port) if status.is_consul_plain => format!("http://{}", port.addr),
+        Some(port) => format!("https://{}", port.invitation_addr(node_addr)),
+        None => String::new(),
+    };
     let (addr, url) = status.port.map_or_else(Default::default, |port| {
         (port.addr.to_string(), format!("https://{}", port.invitation_addr(node_addr)))
     });
-    let problem = status.listen_problem.or(status.pair_problem).unwrap_or_default();
-    v1::ApiListener { revision: status.revision, addr, url, problem }
+    let problem =
+        status.listen_problem.or(status.pair_problem).or(discovery_problem).unwrap_or_default();
+    v1::ApiListener { revision: status.revision, addr, url, problem, consul_url }
 }

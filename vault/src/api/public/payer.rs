@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use crate::api::connection_slots::ConnectionSlot;
 
 /// The key that one connection is currently charged to.
-pub(super) struct Payer(Mutex<LimitKey>);
+pub(in crate::api) struct Payer(Mutex<LimitKey>);
 
 impl Payer {
-    pub(super) fn new(key: LimitKey) -> Self {
+    pub(in crate::api) fn new(key: LimitKey) -> Self {
         Self(Mutex::new(key))
     }
 
     /// Charges all further work to `key`.
-    pub(super) async fn switch_to(&self, key: LimitKey) {
+    pub(in crate::api) async fn switch_to(&self, key: LimitKey) {
         let previous = std::mem::replace(&mut *self.0.lock(), key);
         if previous != key {
             // End the step that the previous key pays for.
@@ -29,7 +29,7 @@ impl Payer {
     }
 
     /// Serves a connection with the payer's resources. Returns `None` if it loses its slot.
-    pub(super) async fn run<T>(
+    pub(in crate::api) async fn run<T>(
         &self,
         serving: impl Future<Output = T>,
         resources_of: impl Fn(LimitKey) -> (ConnectionSlot, Pace),

@@ -59,7 +59,7 @@ impl Certificates {
         let view = manager.consensus().view();
         let (cluster, node) = (view.state.cluster()?, view.state.node(manager.node_id())?);
         let root = &cluster.api_root.as_ref()?.certificate;
-        let names = manager.meters().clients.port()?.names(&node.addr);
+        let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
         let (now_secs, mut own) = (clock::now().secs(), self.own.lock());
         let is_good = |one: &Issued| {
             let is_young =

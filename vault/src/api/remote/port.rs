@@ -34,12 +34,22 @@ pub(super) struct Socket {
     pub(super) open: watch::Sender<()>,
 }
 
-/// The state of the API port on this node.
+/// A socket that follows a setting.
+#[derive(Default)]
+struct Listener {
+    socket: Option<Socket>,
+    problem: Option<String>,
+}
+
+/// The state of the API port and of Consul's port on this node.
 #[derive(Default)]
 pub(super) struct Port {
     host_addr: Option<SocketAddr>,
     host_names: Vec<String>,
-    socket: Option<Socket>,
+    api: Listener,
+    consul: Listener,
+    /// The address at which this node should serve DNS.
+    pub(super) dns_addr: Option<SocketAddr>,
     /// The last usable certificate and key from the cluster's secrets.
     pair: Option<Arc<CertifiedKey>>,
     /// The revision of the settings at which the secrets were last read.
@@ -54,7 +64,7 @@ pub(super) struct Port {
 #[derive(Default)]
 struct NodeSettings {
     api: ApiSettings,
-    addr: Option<SocketAddr>,
+    node_addr: String,
     revision: u64,
     lacks_root: bool,
 }
@@ -63,76 +73,28 @@ impl Socket {
     async fn bind(addr: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(addr).await?;
         let addr = listener.local_addr()?;
-        tracing::info!(at = %addr, "the API port is open");
         Ok(Self { listener, addr, open: watch::Sender::new(()) })
     }
 }
 
-impl NodeSettings {
-    fn of(manager: &Manager) -> Option<Self> {
-        manager.consensus().with_state(|state| {
-            let (cluster, node) = (state.cluster()?, state.node(manager.node_id())?);
-            Some(Self {
-                api: cluster.settings.api.clone(),
-                addr: cluster.settings.api.addr.resolve(&node.addr),
-                revision: state.api_revision(),
-                lacks_root: cluster.api_root.is_none(),
-            })
-        })
-    }
-}
-
-impl Port {
-    /// Binds the daemon's own `--api-addr`, if it has one.
-    pub(super) async fn new(
-        addr: Option<SocketAddr>,
-        names: Vec<String>,
-    ) -> Result<Self, RemoteError> {
-        let port = Self { host_names: names, ..Self::default() };
-        let Some(addr) = addr else { return Ok(port) };
-        let socket =
-            Socket::bind(addr).await.map_err(|source| RemoteError::Listen { addr, source })?;
-        Ok(Self { host_addr: Some(socket.addr), socket: Some(socket), ..port })
-    }
-
-    pub(super) fn socket(&self) -> Option<&Socket> {
-        self.socket.as_ref()
-    }
-
-    pub(super) fn pair(&self) -> Option<Arc<CertifiedKey>> {
-        self.pair.clone()
-    }
-
-    /// Applies the current settings, retrying anything that failed before.
-    pub(super) async fn refresh(&mut self, daemon: &Daemon) -> PortStatus {
-        let manager = daemon.manager().ok();
-        let settings = manager.as_deref().and_then(NodeSettings::of).unwrap_or_default();
-        self.listen(self.host_addr.or(settings.addr)).await;
-        self.load_pair(manager.as_deref(), settings.revision);
-        let names = [&self.host_names, settings.api.names.as_slice()].concat();
-        self.status.port = self.socket.as_ref().map(|socket| ApiPort { addr: socket.addr, names });
-        match manager.filter(|_| settings.lacks_root && self.socket.is_some()) {
-            Some(manager) => self.create_root(manager),
-            None => self.status.revision = settings.revision,
-        }
-        self.status.clone()
-    }
-
-    async fn listen(&mut self, wanted: Option<SocketAddr>) {
-        let previous = self.status.listen_problem.take();
+impl Listener {
+    async fn listen(&mut self, name: &str, wanted: Option<SocketAddr>) {
+        let previous = self.problem.take();
         if self.socket.as_ref().map(|socket| socket.addr) == wanted {
             return;
         }
         let Some(addr) = wanted else {
             self.socket = None;
-            tracing::info!("the API port is closed");
+            tracing::info!("{name} is closed");
             return;
         };
         if let Err(error) = self.move_to(addr).await {
-            self.status.listen_problem = Some(format!("cannot listen on {addr}: {error}"));
-            if self.status.listen_problem != previous {
-                tracing::error!(%addr, %error, "cannot open the API port; retrying");
+            self.problem = Some(format!("cannot listen on {addr}: {error}"));
+            if self.problem != previous {
+                tracing::error!(%addr, %error, "cannot open {name}; retrying");
             }
+        } else {
+            tracing::info!(at = %addr, "{name} is open");
         }
     }
 
@@ -151,6 +113,85 @@ impl Port {
         }
         self.socket = Some(bound?);
         Ok(())
+    }
+}
+
+impl NodeSettings {
+    fn of(manager: &Manager) -> Option<Self> {
+        manager.consensus().with_state(|state| {
+            let (cluster, node) = (state.cluster()?, state.node(manager.node_id())?);
+            Some(Self {
+                api: cluster.settings.api.clone(),
+                node_addr: node.addr.clone(),
+                revision: state.api_revision(),
+                lacks_root: cluster.api_root.is_none(),
+            })
+        })
+    }
+}
+
+impl Port {
+    /// Binds the daemon's own `--api-addr`, if it has one.
+    pub(super) async fn new(
+        addr: Option<SocketAddr>,
+        names: Vec<String>,
+    ) -> Result<Self, RemoteError> {
+        let port = Self { host_names: names, ..Self::default() };
+        let Some(addr) = addr else { return Ok(port) };
+        let socket =
+            Socket::bind(addr).await.map_err(|source| RemoteError::Listen { addr, source })?;
+        tracing::info!(at = %socket.addr, "the API port is open");
+        let host_addr = Some(socket.addr);
+        Ok(Self { host_addr, api: Listener { socket: Some(socket), problem: None }, ..port })
+    }
+
+    pub(super) fn socket(&self) -> Option<&Socket> {
+        self.api.socket.as_ref()
+    }
+
+    pub(super) fn consul_socket(&self) -> Option<&Socket> {
+        self.consul.socket.as_ref()
+    }
+
+    pub(super) fn is_consul_plain(&self) -> bool {
+        self.status.is_consul_plain
+    }
+
+    pub(super) fn pair(&self) -> Option<Arc<CertifiedKey>> {
+        self.pair.clone()
+    }
+
+    /// Applies the current settings, retrying anything that failed before.
+    pub(super) async fn refresh(&mut self, daemon: &Daemon) -> PortStatus {
+        let manager = daemon.manager().ok();
+        let settings = manager.as_deref().and_then(NodeSettings::of).unwrap_or_default();
+        let addr = settings.api.addr.resolve(&settings.node_addr);
+        self.api.listen("the API port", self.host_addr.or(addr)).await;
+        self.status.listen_problem.clone_from(&self.api.problem);
+        self.listen_for_consul(&settings).await;
+        self.dns_addr = settings.api.dns.resolve(&settings.node_addr);
+        self.load_pair(manager.as_deref(), settings.revision);
+        let names = [&self.host_names, settings.api.names.as_slice()].concat();
+        let port = |socket: &Socket| ApiPort { addr: socket.addr, names: names.clone() };
+        self.status.port = self.socket().map(port);
+        self.status.consul = self.consul_socket().map(port);
+        let is_open = self.status.port.is_some() || self.status.consul.is_some();
+        match manager.filter(|_| settings.lacks_root && is_open) {
+            Some(manager) => self.create_root(manager),
+            None => self.status.revision = settings.revision,
+        }
+        self.status.clone()
+    }
+
+    async fn listen_for_consul(&mut self, settings: &NodeSettings) {
+        let wanted = settings.api.consul.resolve(&settings.node_addr);
+        self.consul.listen("the port for Consul's API", wanted.unwrap_or_default()).await;
+        // An old socket that stays open after a failed move keeps its protocol.
+        if self.consul.problem.is_none() {
+            self.status.is_consul_plain = settings.api.consul.is_plain;
+        }
+        self.status.consul_problem =
+            wanted.err().map(|error| error.to_string()).or_else(|| self.consul.problem.clone());
     }
 
     fn load_pair(&mut self, manager: Option<&Manager>, revision: u64) {

@@ -1,7 +1,7 @@
 //! Tests the encoding of cluster settings, backups, autolock, revocations, pending actions and peer
 //! keys.
 
-use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames};
+use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames, ConsulAddr};
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::seat::{Demotion, SeatChange};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
@@ -25,6 +25,8 @@ pub(super) fn api_settings() -> SettingsChange {
     let [chain, key] = [1, 2].map(|byte| ObjectId::from_entropy([byte; _]));
     let api = ApiChange {
         addr: Some(ApiAddr::Advertised(2376)),
+        consul: ConsulAddr::parse("http://8500").ok(),
+        dns: Some(ApiAddr::Advertised(8600)),
         names: ApiNames::parse(&["vault.example".into()]).ok(),
         certificate: Some(ApiCertificate::Secrets { chain, key }),
     };

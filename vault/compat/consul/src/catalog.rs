@@ -1,0 +1,10 @@
+//! Serves `/v1/catalog`.
+
+use axum::response::Response;
+
+use crate::failure::Failure;
+use crate::request::ApiRequest;
+
+pub(crate) async fn serve(_request: ApiRequest, _path: &str) -> Result<Response, Failure> {
+    Err(Failure::unknown_path())
+}

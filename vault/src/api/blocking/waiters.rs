@@ -1,0 +1,215 @@
+//! Wakes blocking queries. While any are waiting, one task follows the log and the callers' rights,
+//! so that a query runs only when something that concerns it has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::access::{Binding, Rights};
+use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::state::State;
+use coffer_core::state::command::ObjectKind;
+use coffer_manager::Manager;
+use coffer_os::throttle::Throttle;
+use coffer_pki::public::KeyDigest;
+use coffer_raft::events::EventCursor;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
+
+use super::{Topic, WaitContext};
+use crate::api::admission::{MAJORITY_TIMEOUT, Reader};
+use crate::api::connection_slots::{ConnectionSlot, ConnectionSlots};
+use crate::node::Daemon;
+
+/// The limit on waiting queries. Beyond it, the caller with the most loses its oldest.
+const WAITERS: Share = Share { total: 8_192, each: 2_048 };
+/// How often rights are checked, once for each login. They can expire without a log entry.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum pause between two looks at the log, which batches the entries of a busy cluster.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+/// The number of events in one batch beyond which all queries are woken.
+const EVENTS_MAX: usize = 8_192;
+
+/// The waiting queries of one server.
+pub(in crate::api) struct Waiters {
+    daemon: Arc<Daemon>,
+    slots: Arc<ConnectionSlots>,
+    /// Present while the task runs. Dropping it ends all queries.
+    channels: Mutex<Option<Channels>>,
+}
+
+#[derive(Default)]
+struct Channels {
+    topics: BTreeMap<Topic, watch::Sender<()>>,
+    logins: BTreeMap<(LimitKey, Option<KeyDigest>), Login>,
+    is_leaderless: watch::Sender<bool>,
+}
+
+/// A caller with waiting queries.
+struct Login {
+    reader: Reader,
+    /// The bindings in effect, or `None` if the login has ended.
+    bindings: watch::Sender<Option<Vec<Binding>>>,
+}
+
+/// One waiting query.
+pub(super) struct Waiter {
+    context: WaitContext,
+    slot: ConnectionSlot,
+    topic: watch::Receiver<()>,
+    bindings: watch::Receiver<Option<Vec<Binding>>>,
+    is_leaderless: watch::Receiver<bool>,
+}
+
+impl Waiters {
+    pub(in crate::api) fn new(daemon: Arc<Daemon>) -> Arc<Self> {
+        Arc::new(Self { daemon, slots: ConnectionSlots::new(WAITERS), channels: Mutex::default() })
+    }
+
+    pub(super) fn add(context: WaitContext, reader: &Reader, topic: Topic) -> Waiter {
+        let (waiters, rights) = (Arc::clone(&context.waiters), reader.rights());
+        let mut channels = waiters.channels.lock();
+        let channels = channels.get_or_insert_with(|| {
+            let manager = Arc::clone(&reader.manager);
+            let cursor = EventCursor::after(*manager.consensus().events().applied().borrow());
+            waiters.daemon.callers.spawn(Arc::clone(&waiters).follow(manager, cursor));
+            Channels::default()
+        });
+        let new = || Login { reader: reader.clone(), bindings: watch::Sender::default() };
+        let login = channels.logins.entry((context.payer, reader.key())).or_insert_with(new);
+        login.publish(&rights);
+        Waiter {
+            slot: waiters.slots.take(context.payer),
+            topic: channels.topics.entry(topic).or_default().subscribe(),
+            bindings: login.bindings.subscribe(),
+            is_leaderless: channels.is_leaderless.subscribe(),
+            context,
+        }
+    }
+
+    /// Runs until no query is left, or this node stops being a manager.
+    async fn follow(self: Arc<Self>, manager: Arc<Manager>, mut cursor: EventCursor) {
+        let mut applied = manager.consensus().events().applied();
+        let (mut check_at, mut had_leader_at, mut catalog) = (Instant::now(), Instant::now(), 0);
+        loop {
+            let (work, index) = (Throttle::begin(), *applied.borrow_and_update());
+            let names = changed_configs(&manager, cursor);
+            let newest = manager.consensus().with_state(State::workload_index);
+            self.wake(names.as_ref(), newest != catalog);
+            (cursor, catalog) = (EventCursor::after(index), newest);
+            if check_at <= Instant::now() {
+                check_at = Instant::now() + CHECK_INTERVAL;
+                if manager.consensus().raft_status().leader.is_some() {
+                    had_leader_at = Instant::now();
+                }
+                if !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
+                    return;
+                }
+            }
+            tokio::join!(work.end().take(), sleep(PAUSE_MIN));
+            timeout_at(check_at, applied.changed()).await.ok();
+        }
+    }
+
+    fn wake(&self, names: Option<&BTreeSet<Arc<str>>>, has_catalog_changed: bool) {
+        if names.is_some_and(BTreeSet::is_empty) && !has_catalog_changed {
+            return;
+        }
+        for (topic, sender) in self.channels.lock().iter().flat_map(|all| &all.topics) {
+            if names.is_none_or(|names| is_affected(topic, names, has_catalog_changed)) {
+                sender.send_replace(());
+            }
+        }
+    }
+
+    /// Wakes the queries whose rights have changed. Returns whether the task is still needed.
+    fn check(&self, manager: &Arc<Manager>, is_leaderless: bool) -> bool {
+        let is_serving = self.daemon.manager().is_ok_and(|now| Arc::ptr_eq(&now, manager));
+        let view = manager.consensus().view();
+        let mut channels = self.channels.lock();
+        channels.take_if(|all| !is_serving || all.is_leaderless.is_closed());
+        let Some(channels) = channels.as_mut() else { return false };
+        channels.topics.retain(|_, sender| !sender.is_closed());
+        channels.logins.retain(|_, login| !login.bindings.is_closed());
+        for login in channels.logins.values() {
+            login.publish(&login.reader.rights_in(&view.state));
+        }
+        send_if_different(&channels.is_leaderless, is_leaderless);
+        true
+    }
+}
+
+impl Login {
+    fn publish(&self, rights: &Rights) {
+        let bindings = rights.require_login().ok().map(|()| rights.bindings().cloned().collect());
+        send_if_different(&self.bindings, bindings);
+    }
+}
+
+impl Waiter {
+    /// Waits until the result or the caller's rights may have changed.
+    pub(super) async fn woken(&mut self) -> Result<(), Status> {
+        let Self { context, slot, topic, bindings, is_leaderless } = self;
+        if let Some(reserved) = &context.reserved {
+            reserved.release();
+        }
+        let is_serving = slot.run_while_held(async {
+            tokio::select! {
+                changed = topic.changed() => changed.is_ok(),
+                changed = bindings.changed() => changed.is_ok(),
+                Ok(()) = is_leaderless.changed(), if !context.allows_stale => {
+                    !*is_leaderless.borrow()
+                }
+            }
+        });
+        match is_serving.await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Status::unavailable(
+                "this manager has stopped or cannot reach a majority: use another manager",
+            )),
+            Err(_) => Err(Status::resource_exhausted(
+                "too many blocking queries: watch a prefix instead of many keys",
+            )),
+        }
+    }
+}
+
+fn send_if_different<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
+/// Returns the names of the configs that changed after `cursor`, or `None` if they are not known.
+fn changed_configs(manager: &Manager, cursor: EventCursor) -> Option<BTreeSet<Arc<str>>> {
+    let (events, _) = manager.consensus().events().since(cursor, EVENTS_MAX).ok()?;
+    let is_complete = events.len() < EVENTS_MAX;
+    let configs = events.into_iter().filter(|event| event.kind == ObjectKind::Config);
+    is_complete.then(|| configs.map(|event| event.name).collect())
+}
+
+fn is_affected(topic: &Topic, names: &BTreeSet<Arc<str>>, has_catalog_changed: bool) -> bool {
+    match topic {
+        Topic::Catalog => has_catalog_changed,
+        Topic::Key(name) => names.contains(name.as_str()),
+        Topic::Prefix(prefix) => {
+            let from = (Bound::Included(prefix.as_str()), Bound::Unbounded);
+            names.range::<str, _>(from).next().is_some_and(|name| name.starts_with(prefix))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unrelated_changes_wake_no_query() {
+        let names = ["a/b", "c"].map(Arc::from).into();
+        let wakes = |topic| is_affected(&topic, &names, false);
+        assert!(wakes(Topic::Key("c".into())) && wakes(Topic::Prefix("a".into())));
+        assert!(!wakes(Topic::Key("a".into())) && !wakes(Topic::Prefix("b".into())));
+        assert!(!wakes(Topic::Catalog));
+    }
+}

@@ -1,0 +1,29 @@
+//! Describes this manager to Consul's clients.
+
+use coffer_proto::v1::consul_status_server::ConsulStatus;
+use coffer_proto::v1::{ConsulStatusRequest, ConsulStatusResponse};
+use tonic::{Request, Response, Status};
+
+use crate::node::Daemon;
+
+impl ConsulStatus for Daemon {
+    async fn describe(
+        &self,
+        _request: Request<ConsulStatusRequest>,
+    ) -> Result<Response<ConsulStatusResponse>, Status> {
+        let manager = self.manager()?;
+        let (raft, id) = (manager.consensus().raft_status(), manager.node_id());
+        let own = manager.consensus().with_state(|state| {
+            state.node(id).map(|node| (node.hostname.clone(), node.addr.clone()))
+        });
+        let (hostname, addr) = own.unwrap_or_default();
+        let voters = raft.members.iter().filter(|member| member.is_voter);
+        Ok(Response::new(ConsulStatusResponse {
+            node_id: id.to_string(),
+            hostname,
+            addr,
+            leader: raft.leader_member().map_or_else(String::new, |leader| leader.addr.clone()),
+            peers: voters.map(|member| member.addr.clone()).collect(),
+        }))
+    }
+}
