@@ -1388,6 +1388,11 @@ pub struct ChangeApiPort {
     /// Either empty, or the IDs of the secrets with the chain and the key.
     #[prost(string, repeated, tag = "5")]
     pub secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Like `addr`. Consul's may start with `<http://`.>
+    #[prost(string, optional, tag = "420")]
+    pub consul_addr: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "421")]
+    pub dns_addr: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditHeads {

@@ -280,14 +280,7 @@ impl CallAudit {
             return;
         }
         let attribution = self.attribution(daemon, response);
-        let key = self.key.map(|key| match key {
-            LimitKey::Address(_) if self.call == Some(Call::AcmeSubmit) => LimitKey::AcmeClients,
-            LimitKey::Address(_) => LimitKey::Strangers,
-            LimitKey::Identity(id) if code == Code::Ok && self.call.is_some_and(can_block) => {
-                LimitKey::Polls(id)
-            }
-            _ => key,
-        });
+        let key = self.key.map(|key| audit_key(key, self.call, code));
         let touched: Vec<ObjectId> = touched.map_or_else(
             || self.admitted.audited.objects.lock().clone(),
             |one| one.objects.clone(),
@@ -317,6 +310,18 @@ impl CallAudit {
             None => rights.binding_for_some(verb, kind),
         });
         Attribution::of(rights, binding, detail)
+    }
+}
+
+/// Returns the key whose rate limit applies to the audit record of a call.
+fn audit_key(key: LimitKey, call: Option<Call>, code: Code) -> LimitKey {
+    match key {
+        LimitKey::Address(_) if call == Some(Call::AcmeSubmit) => LimitKey::AcmeClients,
+        LimitKey::Address(_) => LimitKey::Strangers,
+        LimitKey::Identity(id) if code == Code::Ok && call.is_some_and(can_block) => {
+            LimitKey::Polls(id)
+        }
+        _ => key,
     }
 }
 

@@ -215,3 +215,12 @@ fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
     let page = |log| audit.chain(log).unwrap().page(&filter, span).unwrap().records;
     coffer_core::audit::Log::ALL.into_iter().flat_map(page).collect()
 }
+
+#[test]
+fn successful_polls_have_their_own_audit_limit() {
+    let id = ObjectId::from_entropy([1; _]);
+    let (own, poll) = (LimitKey::Identity(id), Some(Call::ConsulStatusDescribe));
+    assert_eq!(audit_key(own, poll, Code::Ok), LimitKey::Polls(id));
+    assert_eq!(audit_key(own, poll, Code::PermissionDenied), own);
+    assert_eq!(audit_key(own, Some(Call::ConfigsInspect), Code::Ok), own);
+}

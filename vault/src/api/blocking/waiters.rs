@@ -97,7 +97,7 @@ impl Waiters {
         loop {
             let (work, index) = (Throttle::begin(), *applied.borrow_and_update());
             let names = changed_configs(&manager, cursor);
-            let newest = manager.consensus().with_state(State::workload_index);
+            let newest = manager.consensus().with_state(State::catalog_index);
             self.wake(names.as_ref(), newest != catalog);
             (cursor, catalog) = (EventCursor::after(index), newest);
             if check_at <= Instant::now() {
