@@ -69,11 +69,12 @@ async fn reads(
 ) -> Result<(), Failure> {
     // Also include the calls that give the value to a service, because a service can print the
     // value and not every file open is recorded.
-    const READ_CALLS: [&str; 7] = [
+    const READ_CALLS: [&str; 8] = [
         "Secrets/Read",
         "Secrets/Copy",
         "Kv/Get",
         "Configs/Inspect",
+        "ConsulKv/Get",
         "open",
         "Services/CreateService",
         "Services/UpdateService",

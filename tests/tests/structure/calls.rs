@@ -30,6 +30,7 @@ const PROTO_FILES: [&str; 15] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/kv.proto",
+    "proto/proto/coffer/v1/consul_kv.proto",
     "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/monitor.proto",

@@ -133,8 +133,13 @@ impl Record {
         }
     }
 
-    /// Returns the log that this record belongs in. Secret reads and logins also go through Raft,
-    /// but are too frequent to store with the changes.
+    /// Returns whether the call changes Consul's keys.
+    pub(super) fn changes_consul_keys(&self) -> bool {
+        matches!(Call::from_number(self.actor.call), Some(Call::ConsulKvPut | Call::ConsulKvDelete))
+    }
+
+    /// Returns the log that this record belongs in. Secret reads, logins and changes to Consul's
+    /// keys also go through Raft, but are too frequent to store with the changes.
     pub fn log(&self) -> Log {
         if self.outcome != 0 {
             return Log::Calls;
@@ -154,7 +159,7 @@ impl Record {
             // Outside the Raft log, only the counts of repeated reads have versions.
             0 if gives_keys || !self.versions.is_empty() => Log::Reads,
             0 => Log::Calls,
-            _ if is_read() => Log::Reads,
+            _ if is_read() || self.changes_consul_keys() => Log::Reads,
             _ => Log::Changes,
         }
     }

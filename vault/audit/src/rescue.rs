@@ -41,6 +41,8 @@ pub(super) struct Rescue {
 enum Caller {
     Cluster,
     Identity(String),
+    /// An identity's changes to Consul's keys, which must not evict its own reads of secrets.
+    KeyWriter(String),
     /// The name in a client certificate signed by `--tls-ca`.
     Client(String),
     /// A user ID. All unauthenticated callers share the same one.
@@ -71,6 +73,7 @@ impl Usage {
 
 fn caller_of(record: &Record) -> Caller {
     match (&record.attribution.identity, &record.actor.client) {
+        (identity, _) if record.changes_consul_keys() => Caller::KeyWriter(identity.clone()),
         (identity, _) if !identity.is_empty() => Caller::Identity(identity.clone()),
         _ if record.has_no_caller() => Caller::Cluster,
         (_, Some(client)) => Caller::Client(client.name().to_owned()),

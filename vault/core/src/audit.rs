@@ -28,7 +28,7 @@ const FINDINGS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Log {
     Changes,
-    /// Reads of stored values, and logins.
+    /// Reads of stored values, logins, and changes to Consul's keys.
     Reads,
     /// All other calls, including rejected ones.
     Calls,

@@ -19,6 +19,7 @@ pub mod acme;
 pub mod audit;
 pub mod catalog;
 pub mod cluster;
+pub mod consul_kv;
 pub mod feature;
 pub mod health;
 pub mod id;

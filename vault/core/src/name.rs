@@ -11,6 +11,9 @@ use std::sync::Arc;
 pub use self::path::{PATH_BYTES_MAX, PathError, RESERVED_MOUNTS, SEGMENT_BYTES_MAX};
 use crate::limits::{NAME_BYTES_MAX, SERVICE_NAME_BYTES_MAX, TARGET_BYTES_MAX, TARGET_DEPTH_MAX};
 
+/// The folder of the configs that are Consul's keys.
+pub const CONSUL_FOLDER: &str = "consul/";
+
 /// An error for an invalid name. Except for paths, the messages match Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
@@ -42,6 +45,17 @@ impl SecretName {
         }
         path::check(text).map_err(NameError::Path)?;
         Ok(Self(text.into()))
+    }
+
+    /// Like `parse`, but also accepts a Consul key that ends with `/`. Such a key marks a folder:
+    /// only Consul's API creates it, and it cannot be granted.
+    pub fn parse_stored(text: &str) -> Result<Self, NameError> {
+        match text.strip_suffix('/') {
+            Some(folder) if folder.starts_with(CONSUL_FOLDER) && text.len() <= PATH_BYTES_MAX => {
+                Self::parse(folder).map(|_| Self(text.into()))
+            }
+            _ => Self::parse(text),
+        }
     }
 
     /// Parses a plain name, which follows Swarm's rules.

@@ -86,6 +86,8 @@ pub struct VersionLimit(u8);
 pub struct VersionLimitError(u32);
 
 impl VersionLimit {
+    /// The lowest allowed limit.
+    pub(crate) const ONE: Self = Self(1);
     /// The highest allowed limit.
     pub(crate) const MAX: Self = Self(100);
     /// The limit for a path that has none set. It is the same as in Vault.

@@ -52,6 +52,7 @@ mod audit;
 mod backups;
 mod canaries;
 mod catalog;
+mod consul_kv;
 mod cost;
 mod effects;
 mod expiry;
@@ -140,6 +141,8 @@ pub struct State {
     trash: Trash,
     secrets: Values,
     configs: Values,
+    /// The index of the last entry that deleted one of Consul's keys.
+    key_deletion_index: u64,
     /// The driver configuration of each secret whose value comes from a plugin.
     drivers: OrdMap<ObjectId, Arc<Driver>>,
     /// The outcome of the most recent canary of each secret or config.
@@ -181,6 +184,7 @@ impl Default for State {
             trash: Trash::default(),
             secrets: Values::of(Class::Secret),
             configs: Values::of(Class::Config),
+            key_deletion_index: 0,
             drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
             canary_authors: OrdMap::new(),

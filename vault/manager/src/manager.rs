@@ -7,6 +7,7 @@ mod autolock;
 mod changed;
 pub mod client_certificates;
 pub mod clocks;
+mod consul_kv;
 pub mod controller_status;
 mod crl;
 pub mod disk_lock;

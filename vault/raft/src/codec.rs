@@ -7,6 +7,7 @@ pub(crate) mod audit;
 mod backup;
 mod command;
 mod common;
+mod consul_kv;
 pub(crate) mod delivery;
 mod kv;
 mod new_value;

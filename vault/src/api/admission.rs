@@ -68,7 +68,15 @@ pub(super) async fn admit(
     };
     // These calls can be allowed based on local state, because they read nothing and are
     // authorized again when they are applied.
-    if matches!(call, Call::KvPut | Call::SecretsCreate | Call::ConfigsCreate | Call::CertsSign) {
+    if matches!(
+        call,
+        Call::KvPut
+            | Call::ConsulKvPut
+            | Call::ConsulKvDelete
+            | Call::SecretsCreate
+            | Call::ConfigsCreate
+            | Call::CertsSign
+    ) {
         let quick = judged(None);
         if quick.refused.is_none() {
             return Ok(quick);

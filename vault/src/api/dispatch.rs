@@ -9,7 +9,8 @@ use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
-    consul_status_server, events_server, kv_server, monitor_server, mounts_server, nodes_server,
+    consul_status_server,
+    consul_kv_server, events_server, kv_server, monitor_server, mounts_server, nodes_server,
     policy_server, public_server, requests_server, rollouts_server, roots_server, secrets_server,
     services_server, sessions_server, swarm_server, tokens_server, webhook_server,
 };
@@ -45,6 +46,7 @@ impl Service<Request<Body>> for Dispatch {
         match request.uri().path().split('/').nth(1).unwrap_or_default() {
             secrets_server::SERVICE_NAME => answer!(secrets_server::SecretsServer),
             kv_server::SERVICE_NAME => answer!(kv_server::KvServer),
+            consul_kv_server::SERVICE_NAME => answer!(consul_kv_server::ConsulKvServer),
             mounts_server::SERVICE_NAME => answer!(mounts_server::MountsServer),
             rollouts_server::SERVICE_NAME => answer!(rollouts_server::RolloutsServer),
             configs_server::SERVICE_NAME => answer!(configs_server::ConfigsServer),

@@ -11,6 +11,7 @@ mod cert_authority;
 mod certificates;
 mod certs;
 mod consul_status;
+mod consul_kv;
 mod events;
 mod holders;
 mod kv;

@@ -27,7 +27,7 @@ use filters::{Filters, LOGS};
 const PAGE_SIZE: u16 = 50;
 const HISTORY_SIZE: u16 = 5;
 /// Deployments also name the values that they use, and would crowd out the rotations.
-const HISTORY_CALLS: &str = "Secrets,Configs,Kv,Backup,canary,rotation";
+const HISTORY_CALLS: &str = "Secrets,Configs,Kv,ConsulKv,Backup,canary,rotation";
 /// A manager that hangs delays every query, but must not hold up a secret's page for long.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Every node can add a notice.

@@ -203,6 +203,10 @@ calls! {
     MountsInspect = 508, "/coffer.v1.Mounts/Inspect", CallRule::Right(See, Secret);
     MountsConfigure = 509, "/coffer.v1.Mounts/Configure", CallRule::Right(Write, Secret);
     MountsRemove = 510, "/coffer.v1.Mounts/Remove", CallRule::Right(Remove, Secret);
+    ConsulKvGet = 710, "/coffer.v1.ConsulKv/Get", CallRule::Right(Read, Config);
+    ConsulKvList = 711, "/coffer.v1.ConsulKv/List", CallRule::Right(See, Config);
+    ConsulKvPut = 712, "/coffer.v1.ConsulKv/Put", CallRule::Right(Write, Config);
+    ConsulKvDelete = 713, "/coffer.v1.ConsulKv/Delete", CallRule::Right(Remove, Config);
     ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
     ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
     ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::expiry::Expiry;
 use super::rotation::Rotation;
 use super::{VersionLimit, Versioned};
+use crate::consul_kv::KeyAttributes;
 use crate::time::Timestamp;
 
 /// Rules for new versions, which are set on a secret or on its mount.
@@ -34,6 +35,8 @@ pub struct Lifecycle {
     pub rotation: Option<Arc<Rotation>>,
     pub rules: WriteRules,
     pub expiry: Expiry,
+    /// Set for the configs that are Consul's keys.
+    pub key: KeyAttributes,
     /// When the running canary started, if its version was already pending by then.
     pub canary_started_at: Option<Timestamp>,
     /// When each version was or will be deleted. A deleted version keeps its value.
@@ -46,15 +49,19 @@ static EMPTY: Lifecycle = Lifecycle {
     rotation: None,
     rules: WriteRules { cas_required: false, delete_after_secs: 0 },
     expiry: Expiry::NONE,
+    key: KeyAttributes { created_index: 0, flags: 0 },
     canary_started_at: None,
     deleted: BTreeMap::new(),
     destroyed: BTreeMap::new(),
 };
 
 impl Lifecycle {
+    pub(crate) const MEMORY_BYTES: u64 = 200;
+
     pub(super) fn memory_bytes(&self) -> u64 {
         let entries = self.deleted.len().saturating_add(self.destroyed.len());
-        let fixed = if self.rotation.is_some() { Rotation::MEMORY_BYTES } else { 200 };
+        let fixed =
+            if self.rotation.is_some() { Rotation::MEMORY_BYTES } else { Self::MEMORY_BYTES };
         let fixed = self.expiry.memory_bytes().saturating_add(fixed);
         u64::try_from(entries).unwrap_or(u64::MAX).saturating_mul(24).saturating_add(fixed)
     }

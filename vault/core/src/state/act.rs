@@ -41,6 +41,7 @@ impl State {
             }
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
             SecretAction::Rotation(action) => self.act_on_rotation(stamp, *action),
+            SecretAction::Consul(action) => self.act_on_consul_keys(stamp, action),
             SecretAction::Kv(action) => self.act_on_kv(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
             SecretAction::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),

@@ -7,8 +7,11 @@
 use super::State;
 use crate::access::PolicyChange;
 use crate::acme::{AcmeAction, ClientStep};
+use crate::consul_kv::KeyAction;
 use crate::id::ObjectId;
 use crate::kv::KvAction;
+use crate::secret::fields::Form;
+use crate::secret::version_bytes;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
 
@@ -57,6 +60,7 @@ impl State {
             },
             Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
             Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
+            Action::Secret(SecretAction::Consul(action)) => self.cost_of_keys(action),
             Action::Secret(SecretAction::Copy(..)) => bytes(),
             Action::Cert(CertAction::Record(record, _)) => record.request.names.len(),
             Action::Cert(CertAction::Report(_, reports)) => reports.len(),
@@ -85,6 +89,23 @@ impl State {
             _ => 1,
         };
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
+    }
+
+    fn cost_of_keys(&self, action: &KeyAction) -> usize {
+        match action {
+            // A value is written to the log in full, even if it adds no memory.
+            KeyAction::Put(put) => {
+                let bytes = version_bytes(&put.sealed, &Form::default());
+                let units = usize::try_from(bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX);
+                self.cost_of_value(put.id).saturating_add(units)
+            }
+            KeyAction::Delete(name, _) => {
+                self.configs().by_name(&name.folded()).map_or(1, |one| self.cost_of_value(one.id))
+            }
+            KeyAction::DeleteTree(prefix) => {
+                sum(self.keys_under(prefix).map(|one| self.cost_of_value(one.id)))
+            }
+        }
     }
 
     /// Returns the cost of changing a secret or config, which grows with the number of services and

@@ -101,6 +101,7 @@ impl State {
             Action::Secret(SecretAction::Rotation(action)) => {
                 memory(self.growth_of_rotation(action))
             }
+            Action::Secret(SecretAction::Consul(action)) => memory(self.growth_of_keys(action)),
             Action::Secret(SecretAction::Kv(action)) => memory(self.growth_of_kv(action)),
             Action::Node(NodeAction::Update(update)) => {
                 let node = self.node(update.id);

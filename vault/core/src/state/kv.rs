@@ -10,7 +10,7 @@ use super::{Stamp, State};
 use crate::access::{Kind, RequiredRight, Verb};
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
 use crate::labels::Labels;
-use crate::secret::{Class, VersionLabel, Versioned, object_bytes, version_bytes};
+use crate::secret::{Class, VersionLimit, Versioned, object_bytes, version_bytes};
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 impl State {
@@ -132,14 +132,9 @@ impl State {
             self.apply_origin(&mut secret, origin)?;
         }
         // Vault's clients expect a limit of one to leave no old value behind.
-        let previous = secret.tags.get(&VersionLabel::previous());
-        if self.version_limit(Class::Secret, &secret).versions() == 1
-            && previous.is_some_and(|number| !self.pins(&secret).contains(&number))
-        {
-            secret.tags.remove(&VersionLabel::previous());
-            self.drop_old(Class::Secret, &mut secret);
+        if self.version_limit(Class::Secret, &secret) == VersionLimit::ONE {
+            self.drop_previous(Class::Secret, &mut secret);
         }
-
         self.store(stamp, &key, secret);
         Ok(Outcome::Rotated(vec![(id, number)]))
     }

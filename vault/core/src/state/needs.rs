@@ -60,6 +60,7 @@ impl State {
             SecretAction::Update(class, update) => {
                 self.needs_to_update(*class, update.id, update.labels.is_some())
             }
+            SecretAction::Consul(action) => vec![action.right()],
             SecretAction::Kv(action) => self.needs_of_kv(action),
             SecretAction::Rotate(class, all) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.id))

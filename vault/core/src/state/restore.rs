@@ -104,6 +104,11 @@ impl StateBuilder {
         self.0.volume_reports.set(node, report);
     }
 
+    /// Restores the index of the last deletion of a Consul key.
+    pub fn key_deletion_index(&mut self, index: u64) {
+        self.0.key_deletion_index = index;
+    }
+
     /// Restores a mount's settings.
     pub fn mount(&mut self, name: MountName, mount: Mount) {
         self.0.mounts.insert(name, mount);

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::canaries::require_untried;
+use super::consul_kv::check_key_settings;
 use super::expiry::ExpiryIndex;
 use super::protect::refuse_object_template;
 use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
+use crate::consul_kv::is_key;
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::limits::VERSION_LABELS_MAX;
@@ -174,6 +176,7 @@ impl State {
                 return Err(Refusal::OutOfSequence);
             }
             refuse_object_template(object.is_template, &object.form)?;
+            check_key_settings(class, &object.name, object.is_template, object.limit)?;
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
             #[cfg(debug_assertions)]
@@ -193,6 +196,7 @@ impl State {
             let mut object = Versioned::first(id, stamp.meta(), name, sealed, form);
             self.schedule_deletion(class, &mut object, 1);
             object.change_expiry(1, expiry);
+            self.note_key_written(stamp, class, &mut object);
             self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
@@ -218,6 +222,9 @@ impl State {
             self.keep_deleted(stamp, &object);
         }
         self.values_mut(class).remove(id);
+        if is_key(class, &object.name) {
+            self.key_deletion_index = stamp.index;
+        }
         self.drivers.remove(&id);
         self.canary_outcomes.remove(&id);
         self.canary_authors.remove(&id);
@@ -433,6 +440,7 @@ impl State {
             object.labels = labels;
         }
         if let Some(limit) = update.limit {
+            check_key_settings(class, &object.name, false, limit)?;
             object.limit = limit;
             self.drop_old(class, &mut object);
         }
@@ -463,6 +471,7 @@ impl State {
                 object.record_moves(&before, stamp.index);
                 self.note_canary_end(stamp, &before, &object, canary)
             });
+            self.note_key_written(stamp, class, &mut object);
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
             stamp.event_with_changes(
@@ -478,7 +487,7 @@ impl State {
 
     /// Returns whether nodes or controllers must react to a change of this object. Waking them for
     /// any other change would recompute every node's assignments for nothing.
-    fn is_watched(&self, object: &Versioned) -> bool {
+    pub(super) fn is_watched(&self, object: &Versioned) -> bool {
         let id = object.id;
         object.canary > 0
             || self.services_granted(id).next().is_some()

@@ -18,7 +18,7 @@ use super::secrets::check_template;
 use super::{AccessError, CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS};
 
 /// How often a change is prepared if changes through other managers keep overtaking it.
-const PREPARE_ATTEMPTS: usize = 100;
+pub(super) const PREPARE_ATTEMPTS: usize = 100;
 
 /// A queue for each secret that is being changed through this manager. Without it, all but one of
 /// any concurrent writes to a secret would reach the log only to be rejected.

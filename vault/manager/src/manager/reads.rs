@@ -6,7 +6,7 @@ use coffer_audit::{ReadAllowance, ReadKey};
 use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
-use coffer_core::keys::seal::{Plaintext, SealContext, Sealed, open_into};
+use coffer_core::keys::seal::{OpenError, Plaintext, SealContext, Sealed, open_into};
 use coffer_core::secret::{Class, Version, VersionRef, Versioned};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor, Refusal, SecretAction};
@@ -103,6 +103,12 @@ impl Manager {
         version: &Version,
     ) -> Result<Guarded, ValueError> {
         self.open_version_with(class, id, version, Self::open_guarded)
+    }
+
+    /// Decrypts a config's current version, which does not need guarded memory.
+    pub fn open_config(&self, config: &Versioned) -> Result<Plaintext, ValueError> {
+        let current = config.current_version().ok_or(OpenError)?;
+        self.open_version_with(Class::Config, config.id, current, Self::open_plain)
     }
 
     fn open_version_with<T>(

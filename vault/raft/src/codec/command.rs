@@ -30,8 +30,8 @@ use super::new_value::{new_object_from, new_object_to, new_version_from, new_ver
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
-    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, needed, root, rotation, seat, service, token, trash, webhook, workload,
+    CodecError, access, acme, audit, backup, consul_kv, delivery, digest_from, digest_to, kv,
+    level_from, level_to, needed, root, rotation, seat, service, token, trash, webhook, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -145,6 +145,7 @@ fn secret_action_to(action: &SecretAction) -> Stored {
         SecretAction::Activate(class, all, canary) => activate_to(*class, all, *canary),
         SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
         SecretAction::Rotation(action) => Stored::Rotation(rotation::action_to(action)),
+        SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::action_to(action)),
         SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
         SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
         SecretAction::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
@@ -334,6 +335,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
         Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
         Stored::Rotation(action) => Action::Secret(rotation::action_from(action)?),
+        Stored::ConsulKey(action) => Action::Secret(consul_kv::action_from(action)?),
         Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::action_from(action)?)),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,

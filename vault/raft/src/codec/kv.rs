@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::consul_kv::KeyAttributes;
 use coffer_core::id::ObjectId;
 use coffer_core::kv::{
     Key, KvAction, Mark, Mount, MountChange, MountName, Origin, Put, RulesChange,
@@ -179,6 +180,8 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
         max_age_secs: lifecycle.expiry.max_age_secs,
         warn_secs: lifecycle.expiry.warn_secs,
         canary_started_at: lifecycle.canary_started_at.map(Timestamp::nanos),
+        created_index: lifecycle.key.created_index,
+        flags: lifecycle.key.flags,
         deleted: times(&lifecycle.deleted),
         destroyed: times(&lifecycle.destroyed),
     }
@@ -195,6 +198,8 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         max_age_secs,
         warn_secs,
         canary_started_at,
+        created_index,
+        flags,
     } = lifecycle;
     let times = |all: BTreeMap<u32, u64>| {
         all.into_iter().map(|(number, at)| (number, Timestamp::from_nanos(at))).collect()
@@ -208,6 +213,7 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         rules,
         expiry,
         canary_started_at,
+        key: KeyAttributes { created_index, flags },
         deleted: times(deleted),
         destroyed: times(destroyed),
     })

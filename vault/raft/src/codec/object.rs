@@ -99,6 +99,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
         catalog_index: state.catalog_index(),
         wanted_epoch: state.wanted_epoch().0,
         oldest_epoch: state.oldest_epoch().0,
+        key_deletion_index: state.key_deletion_index(),
         key_digest: digest_to(state.key_in_use().1),
         key_after_loss: pending_actions.key_after_loss.unwrap_or(0),
         key_after_lock: pending_actions.key_after_lock.unwrap_or(0),
@@ -177,6 +178,7 @@ fn restore_start(
     state.clock(start.index, clock, Epoch(start.epoch));
     state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
+    state.key_deletion_index(start.key_deletion_index);
     let since = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
         key_after_loss: since(start.key_after_loss),
@@ -293,7 +295,7 @@ pub(super) fn versioned_from(value: stored::Value) -> Result<Versioned, CodecErr
     let mut object = Versioned {
         id: ObjectId::parse(&value.id)?,
         meta: meta_from(value.meta)?,
-        name: SecretName::parse(&value.name)?,
+        name: SecretName::parse_stored(&value.name)?,
         labels: Labels::parse(value.labels)?,
         versions: versions.collect::<Result<_, CodecError>>()?,
         tags: tags.collect::<Result<_, CodecError>>()?,

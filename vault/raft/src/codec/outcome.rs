@@ -153,7 +153,7 @@ fn in_use_to(
 }
 
 fn in_use_from(used: stored::InUse) -> Result<Refusal, CodecError> {
-    let (kind, name) = (kind_from(used.kind)?, SecretName::parse(&used.name)?);
+    let (kind, name) = (kind_from(used.kind)?, SecretName::parse_stored(&used.name)?);
     Ok(match used.why {
         Some(why) => Refusal::BreaksGrants { kind, name, why, services: used.services },
         None => Refusal::InUse { kind, name, services: used.services },
@@ -185,7 +185,7 @@ fn held_from(held: stored::HeldRefusal) -> Result<Refusal, CodecError> {
     };
     Ok(Refusal::VersionHeld {
         kind: kind_from(held.kind)?,
-        name: SecretName::parse(&held.name)?,
+        name: SecretName::parse_stored(&held.name)?,
         number: held.number,
         holders: held.holders.into_iter().map(holder).collect(),
         others: held.others,
@@ -195,7 +195,7 @@ fn held_from(held: stored::HeldRefusal) -> Result<Refusal, CodecError> {
 fn needed_from(one: stored::VersionRefusal) -> Result<Refusal, CodecError> {
     Ok(Refusal::VersionNeeded {
         kind: kind_from(one.kind)?,
-        name: SecretName::parse(&one.name)?,
+        name: SecretName::parse_stored(&one.name)?,
         number: one.version.parse().map_err(|_| CodecError::Range { field: "version" })?,
         why: one.why,
     })

@@ -111,6 +111,8 @@ impl Listing<'_> {
         for key in self.state.entries(self.rights, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
             let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
+            // A Consul key may have the name of a folder.
+            let object = object.filter(|_| !key.ends_with('/'));
             let fits = match object {
                 Some(object) => self.push(&mut page, &key, object).await?,
                 None => page.push_taking(&key, v1::Value::default(), OBJECT_BYTES),

@@ -95,7 +95,9 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
     }
     // The cluster leaves the data out instead of refusing the call.
     if value.data.is_empty() {
-        let text = format!("You need the 'read' permission on config {name} to see its value.");
+        let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
+        let lead = if is_key { "This key is empty, or you" } else { "You" };
+        let text = format!("{lead} need the 'read' permission on config {name} to see its value.");
         return Err(Status::permission_denied(text).into());
     }
     Ok(v1::PlainValue {

@@ -8,6 +8,7 @@ use crate::acme::AcmeAction;
 use crate::cluster::join_token::NewToken;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
+use crate::consul_kv::KeyAction;
 use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::keys::seal::{Epoch, Sealed};
 use crate::kv::KvAction;
@@ -69,6 +70,7 @@ pub enum SecretAction {
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
     Kv(KvAction),
+    Consul(KeyAction),
     /// Records a read of these secret versions in the log. The caller receives the values once the
     /// entry is applied.
     Read(Vec<(ObjectId, u32)>),
@@ -214,6 +216,7 @@ impl SecretAction {
             Self::DestroyVersion(_, one) => vec![one.number],
             Self::Kv(KvAction::Put(put)) => vec![put.number],
             Self::Kv(_)
+            | Self::Consul(_)
             | Self::Rotation(_)
             | Self::Create(..)
             | Self::Remove(..)
@@ -233,6 +236,7 @@ impl SecretAction {
             Self::Activate(_, targets, _) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
             Self::Rotation(action) => vec![action.secret()],
+            Self::Consul(action) => action.objects(),
             Self::Kv(action) => action.objects(),
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),

@@ -1,6 +1,7 @@
 //! The records of mounts, and how their settings combine with those of a secret.
 
 use crate::access::RefusalKind;
+use crate::consul_kv::is_key;
 use crate::id::ObjectId;
 use crate::kv::{Folder, MOUNTS_MAX, Mount, MountChange, MountName, REFRESH_SECS_DEFAULT, invalid};
 use crate::limits::BATCH_MAX;
@@ -38,6 +39,9 @@ impl State {
     /// Returns how many versions of an object are kept. As in Vault, this is the larger of its own
     /// limit and its mount's.
     pub fn version_limit(&self, class: Class, object: &Versioned) -> VersionLimit {
+        if is_key(class, &object.name) {
+            return VersionLimit::ONE;
+        }
         let of_mount = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
         let limit = object.limit.max(of_mount);
         if limit.setting() == 0 && object.name.is_path() { VersionLimit::OF_PATHS } else { limit }

@@ -2,6 +2,7 @@
 //! other secret managers, and rights that could be used to escalate privileges.
 
 mod certificates;
+mod consul_kv;
 mod fields;
 mod files;
 mod kv;

@@ -1,5 +1,6 @@
 //! Checks the encoding of key-value commands and snapshot records.
 
+use coffer_core::consul_kv::{KeyAction, KeyAttributes, KeyPrefix, KeyPut, parse_key};
 use coffer_core::kv::{
     Key, KvAction, Mark, Mount, MountChange, MountName, Origin, Put, RulesChange,
 };
@@ -74,6 +75,7 @@ fn mounts_and_deleted_versions_are_restored() {
     secret.versions.retain(|_| false);
     secret.versions.set_lifecycle(Lifecycle {
         rotation: None,
+        key: KeyAttributes::default(),
         rules,
         expiry: Expiry { dates: [(1, at.plus(2))].into(), max_age_secs: 60, warn_secs: 5 },
         canary_started_at: Some(at),
@@ -91,4 +93,36 @@ fn mounts_and_deleted_versions_are_restored() {
     assert_eq!(restored.mounts(), state.mounts());
     assert!(restored.secrets().iter().eq(state.secrets().iter()));
     assert_golden("snapshot-kv", &bytes);
+}
+
+#[test]
+fn consul_key_commands_round_trip() {
+    let (name, id, cas) = (parse_key("a/").unwrap(), key().id, Some(0));
+    let delete = KeyAction::Delete(name.clone(), cas);
+    let put = KeyPut { name, id, number: 3, sealed: sealed(1), flags: 7, cas, same_as: Some(2) };
+    let all = KeyAction::DeleteTree(KeyPrefix::parse("").unwrap());
+    for action in [KeyAction::Put(Box::new(put)), delete, all] {
+        let payload = payload(Action::Secret(SecretAction::Consul(action)));
+        assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);
+    }
+}
+
+#[test]
+fn consul_keys_and_their_indexes_are_restored() {
+    let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
+    let (at, name) = (Timestamp::from_nanos(7), parse_key("a/").unwrap());
+    let meta = Meta { version_index: 4, created_at: at, updated_at: at };
+    let mut config = Versioned::first(key().id, meta, name, sealed(1), Form::default());
+    let key = KeyAttributes { created_index: 2, flags: u64::MAX };
+    config.versions.set_lifecycle(Lifecycle { key, ..Lifecycle::default() });
+    original.versioned(Class::Config, config);
+    original.key_deletion_index(3);
+    let state = original.finish();
+    let start = stored::snapshot_record::Record::Start(start_of(&state));
+    for record in [start].into_iter().chain(records_of(&state)) {
+        restore(record, &mut restoring).unwrap();
+    }
+    let restored = restoring.finish();
+    assert_eq!(restored.key_deletion_index(), 3);
+    assert!(restored.configs().iter().eq(state.configs().iter()));
 }

@@ -117,7 +117,9 @@ impl Names {
             if found.len() >= most || self.silent.contains(&holder) {
                 continue;
             }
-            let logs = [Log::Changes.name(), Log::Changes.rescued_name()];
+            // Deletions of Consul's keys are recorded with the reads.
+            let (changes, reads) = (Log::Changes, Log::Reads);
+            let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
             let source =
                 |log| Source::new(holder.clone(), log, filter.clone(), None).without_sync();
             let mut merge = Merge::backwards(logs.map(source).into());

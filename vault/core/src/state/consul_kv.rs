@@ -1,0 +1,201 @@
+//! Applies changes to Consul's keys, and lists them.
+
+use std::sync::Arc;
+
+use super::event::EventAction;
+use super::{Stamp, State};
+use crate::access::{AccessRefusal, Kind, Rights, Verb};
+use crate::consul_kv::{
+    ENTRY_BYTES, KeyAction, KeyPrefix, KeyPut, LISTING_BYTES_MAX, SCANNED_KEYS_MAX, is_key, key_of,
+};
+use crate::kv::invalid;
+use crate::labels::Labels;
+use crate::limits::BATCH_MAX;
+use crate::name::{Folded, SecretName};
+use crate::secret::fields::Form;
+use crate::secret::lifecycle::Lifecycle;
+use crate::secret::{Class, VersionLabel, VersionLimit, Versioned, object_bytes, version_bytes};
+use crate::state::command::{NewVersion, Outcome, Refusal};
+
+/// Rejects the settings of a config that a key cannot have.
+pub(super) fn check_key_settings(
+    class: Class,
+    name: &SecretName,
+    is_template: bool,
+    limit: VersionLimit,
+) -> Result<(), AccessRefusal> {
+    if !is_key(class, name) || !is_template && limit <= VersionLimit::ONE {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "config '{name}' is a Consul key, so it keeps one version and cannot be a template: use a name outside consul/"
+    )))
+}
+
+impl State {
+    /// Returns the log index of the last deletion of any key.
+    pub fn key_deletion_index(&self) -> u64 {
+        self.key_deletion_index
+    }
+
+    /// Returns the index of the visible keys whose configs' names start with `path`.
+    pub fn prefix_index(&self, rights: &Rights, path: &Folded) -> u64 {
+        let visible = rights.list_under(Kind::Config, self.configs(), path, None);
+        let indexes = visible.take(SCANNED_KEYS_MAX).map(|config| config.meta.version_index);
+        indexes.fold(self.key_deletion_index.max(1), u64::max)
+    }
+
+    /// Lists the keys under `path` on which the caller has the right `verb`, each with its config.
+    /// Keys are cut after the next `separator`, and values count toward the limit if they are read.
+    pub fn list_keys<'a>(
+        &'a self,
+        rights: &Rights,
+        verb: Verb,
+        path: &'a Folded,
+        separator: &str,
+    ) -> Result<Vec<(&'a str, &'a Versioned)>, AccessRefusal> {
+        let (mut listed, mut bytes) = (Vec::<(&str, &Versioned)>::new(), 0_usize);
+        let visible = rights.list_under(Kind::Config, self.configs(), path, None);
+        for (scanned, config) in visible.enumerate() {
+            let name = config.name.as_str();
+            let rest = name.strip_prefix(path.as_str()).filter(|_| !separator.is_empty());
+            let (_, hidden) = rest.and_then(|rest| rest.split_once(separator)).unwrap_or_default();
+            let key = key_of(config).strip_suffix(hidden).unwrap_or_default();
+            let is_new = listed.last().is_none_or(|(last, _)| *last != key);
+            if is_new && rights.may(verb, Kind::Config, name) {
+                let read = config.current_version().filter(|_| verb == Verb::Read);
+                let sizes = [ENTRY_BYTES, key.len(), read.map_or(0, |one| one.sealed.value_len())];
+                bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
+                listed.push((key, config));
+            }
+            if scanned >= SCANNED_KEYS_MAX || bytes > LISTING_BYTES_MAX {
+                return Err(invalid(format!(
+                    "a listing is limited to {LISTING_BYTES_MAX} bytes and {SCANNED_KEYS_MAX} keys: use a longer prefix"
+                )));
+            }
+        }
+        Ok(listed)
+    }
+
+    pub(super) fn keys_under(&self, prefix: &KeyPrefix) -> impl Iterator<Item = &Arc<Versioned>> {
+        let first = prefix.path();
+        let named = self.configs().named_from(&first, None);
+        named.take_while(move |(name, _)| name.starts_with(&first)).map(|(_, config)| config)
+    }
+
+    /// Returns the memory that an action adds. A replaced value is freed unless it is in use.
+    pub(super) fn growth_of_keys(&self, action: &KeyAction) -> u64 {
+        let KeyAction::Put(put) = action else { return 0 };
+        let bytes = version_bytes(&put.sealed, &Form::default());
+        let Some(config) = self.configs().get(put.id) else {
+            let record = object_bytes(&put.name, &Labels::default());
+            return bytes.saturating_add(record).saturating_add(Lifecycle::MEMORY_BYTES);
+        };
+        let freed =
+            config.current_version().filter(|_| config.tags.len() == 1 && !self.is_watched(config));
+        bytes.saturating_sub(freed.map_or(0, |one| version_bytes(&one.sealed, &one.form)))
+    }
+
+    pub(super) fn act_on_consul_keys(
+        &mut self,
+        stamp: &mut Stamp,
+        action: KeyAction,
+    ) -> Result<Outcome, Refusal> {
+        match action {
+            KeyAction::Put(put) => self.put_key(stamp, *put).map(|()| Outcome::Done),
+            KeyAction::Delete(name, cas) => {
+                let Some(config) = self.configs().by_name(&name.folded()) else {
+                    return Ok(Outcome::Done);
+                };
+                require_index(cas, config.meta.version_index)?;
+                self.remove_secret(stamp, Class::Config, config.id)
+            }
+            KeyAction::DeleteTree(prefix) => self.delete_keys(stamp, &prefix),
+        }
+    }
+
+    fn put_key(&mut self, stamp: &mut Stamp, put: KeyPut) -> Result<(), Refusal> {
+        let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
+        let (known, form) = (self.configs().by_name(&name.folded()), Form::default());
+        require_index(cas, known.map_or(0, |config| config.meta.version_index))?;
+        self.refuse_old_keys([&sealed].into_iter())?;
+        let before = match known {
+            Some(before) if before.id == id && number >= before.next => before,
+            None if number == 1 && self.configs().get(id).is_none() => {
+                stamp.event(Class::Config.into(), EventAction::Create, id, name.shared());
+                let mut config = Versioned::first(id, stamp.meta(), name, sealed, form);
+                config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
+                self.note_key_written(stamp, Class::Config, &mut config);
+                self.configs.insert(config);
+                return Ok(());
+            }
+            Some(_) | None => return Err(Refusal::NumberTaken),
+        };
+        require_replaceable(before, number)?;
+        if same_as == Some(before.current()) && before.lifecycle().key.flags == flags {
+            return Ok(());
+        }
+        let (activate, canary, label, expected, expires) = (true, 0, None, None, None);
+        let version =
+            NewVersion { id, number, sealed, form, activate, canary, label, expected, expires };
+        let mut config = self.with_version(stamp, Class::Config, before, version)?;
+        config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
+        self.put(stamp, Class::Config, vec![config]);
+        Ok(())
+    }
+
+    fn delete_keys(&mut self, stamp: &mut Stamp, prefix: &KeyPrefix) -> Result<Outcome, Refusal> {
+        let matching = self.keys_under(prefix).take(BATCH_MAX.saturating_add(1));
+        let mut ids: Vec<_> = matching.map(|config| config.id).collect();
+        if ids.len() > BATCH_MAX {
+            let text = format!("cannot delete more than {BATCH_MAX} keys: use a longer prefix");
+            return Err(invalid(text).into());
+        }
+        // Start with the granted keys, so that a refusal comes before anything is deleted.
+        ids.sort_by_cached_key(|id| self.services_granted(*id).next().is_none());
+        for id in ids {
+            self.remove_secret(stamp, Class::Config, id)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Sets the creation index and drops the replaced version if an object that is about to be
+    /// stored is a key. Every API's writes pass through here.
+    pub(super) fn note_key_written(&self, stamp: &Stamp, class: Class, object: &mut Versioned) {
+        if !is_key(class, &object.name) {
+            return;
+        }
+        if object.lifecycle().key.created_index == 0 {
+            object.change_lifecycle(|lifecycle| lifecycle.key.created_index = stamp.index);
+        }
+        self.drop_previous(class, object);
+    }
+
+    /// Drops the previous version, unless a grant refers to it or a task still holds it.
+    pub(super) fn drop_previous(&self, class: Class, object: &mut Versioned) {
+        let previous = object.tags.get(&VersionLabel::previous());
+        if previous.is_some_and(|number| !self.pins(object).contains(&number)) {
+            object.tags.remove(&VersionLabel::previous());
+            self.drop_old(class, object);
+        }
+    }
+}
+
+fn require_index(cas: Option<u64>, index: u64) -> Result<(), Refusal> {
+    if cas.is_some_and(|cas| cas != index) { Err(Refusal::OutOfSequence) } else { Ok(()) }
+}
+
+fn require_replaceable(config: &Versioned, number: u32) -> Result<(), AccessRefusal> {
+    let name = &config.name;
+    if config.canary > 0 {
+        return Err(invalid(format!(
+            "config '{name}' has a canary in progress. Wait for it, or abort it: coffer config rollback '{name}'"
+        )));
+    }
+    if number == u32::MAX {
+        return Err(invalid(format!(
+            "config '{name}' has used all of its version numbers: delete it and create it again"
+        )));
+    }
+    Ok(())
+}
