@@ -1,1 +1,188 @@
-//! Tests.
+//! Tests Consul's key-value store. `compare` checks its responses against a real Consul.
+
+use std::{fs, thread};
+
+use coffer_proto::v1;
+use coffer_tests::consul_api::{self, Client, Connection};
+use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
+use prost::Message as _;
+use serde_json::{Value, json};
+
+use crate::access::people::{as_root, words};
+use crate::backup::{IDENTITY, RECIPIENT};
+use crate::end_to_end::credentials::{self, read_credential, request_credential};
+
+#[track_caller]
+fn put(client: &Client, key: &str, value: &str) -> bool {
+    client.put(&format!("kv/{key}"), value).expect(200).as_bool().unwrap()
+}
+
+#[track_caller]
+fn entry(client: &Client, key: &str) -> Value {
+    client.get(&format!("kv/{key}")).expect(200)[0].take()
+}
+
+/// Starts a query that waits for the next change to the result of `path`, which has a query string.
+fn watch(client: &Client, path: &str) -> (u64, Connection) {
+    let (index, mut connection) = (client.get(path).index(), client.connect().unwrap());
+    connection.start("GET", &format!("{path}&index={index}"), b"");
+    (index, connection)
+}
+
+#[test]
+fn consul_keys_are_configs_with_indexes() {
+    let Some([node, restored]) = cluster::nodes() else { return };
+    let daemon = node.start_cluster();
+    let client = consul_api::enable(&node);
+    writes_follow_the_index_rules(&client);
+    config_commands_wake_watchers(&node, &client);
+    folder_key_does_not_hide_its_folder(&node, &client);
+
+    let before = client.get("kv/?recurse");
+    let is_unchanged = |client: &Client| {
+        let read = || client.try_send("GET", "kv/?recurse", b"").filter(|one| one.status == 200);
+        let after = wait_for("the keys are served", read);
+        assert_eq!((after.index(), &after.json), (before.index(), &before.json));
+    };
+    node.coffer(&words("swarm rotate-keys")).succeeded();
+    daemon.stop();
+    let _daemons = [node.start(), restored.start()];
+    is_unchanged(&client);
+    let [backup, key] = ["backup", "key"].map(|name| node.scratch().path(name));
+    fs::write(&key, IDENTITY).unwrap();
+    as_root(&node, &format!("backup save -r {RECIPIENT} {}", backup.display()));
+    as_root(&restored, &format!("backup restore -i {} {}", key.display(), backup.display()));
+    is_unchanged(&consul_api::enable(&restored));
+}
+
+fn writes_follow_the_index_rules(client: &Client) {
+    assert_eq!(client.get("kv/app/a").index(), 1);
+    assert!(put(client, "app/a?cas=0", "one") && !put(client, "app/a?cas=0", "two"));
+    let first = entry(client, "app/a");
+    assert!(put(client, "app/a", "one"));
+    assert_eq!(entry(client, "app/a"), first, "an identical write changes nothing");
+    let cas = format!("app/a?cas={}", first["ModifyIndex"]);
+    assert!(put(client, &format!("{cas}&flags={}", u64::MAX), "one") && !put(client, &cas, "two"));
+    assert_eq!(client.delete(&format!("kv/{cas}")).expect(200), false);
+    let second = entry(client, "app/a");
+    assert_eq!(second["Flags"], u64::MAX);
+    assert_eq!(second["CreateIndex"], first["ModifyIndex"]);
+    client.put("kv/large", vec![0; 512_000]).failed(413, "511999");
+    assert!(put(client, "app/", "") && put(client, "app/b/c", "") && put(client, "apple", ""));
+    assert_eq!(entry(client, "app/")["Value"], Value::Null);
+}
+
+fn config_commands_wake_watchers(node: &Node, client: &Client) {
+    for (command, expected) in [("create", "create"), ("rotate", "rotate"), ("rm", "")] {
+        let watchers = ["kv/app/cli?raw", "kv/app?keys"].map(|path| watch(client, path));
+        let input = if command == "rm" { "" } else { " -" };
+        let line = format!("config {command} consul/app/cli{input}");
+        node.coffer_reading(&words(&line), expected.as_bytes()).succeeded();
+        let [value, _] = watchers.map(|(index, mut connection)| {
+            let reply = connection.finish().unwrap();
+            assert!(reply.index() > index, "{command}: {reply:?}");
+            reply.text()
+        });
+        assert_eq!(value, expected);
+    }
+    let rollback = node.coffer(&words("config rollback consul/app/a"));
+    assert!(rollback.stderr.contains("no previous version"), "{rollback:?}");
+}
+
+fn folder_key_does_not_hide_its_folder(node: &Node, client: &Client) {
+    assert_eq!(client.get("kv/?keys&separator=/").json, json!(["app/", "apple"]));
+    assert_eq!(client.get("kv/app/?keys&separator=/").json, json!(["app/", "app/a", "app/b/"]));
+    assert!(as_root(node, "config ls --format {{.Name}}").starts_with("consul/app/\n"));
+    as_root(node, "config inspect consul/app/");
+    let request = v1::ListValuesRequest { folder: Some("consul/".into()), ..Default::default() };
+    let listed = Wire::of(node).call("/coffer.v1.Configs/List", request.encode_to_vec()).unwrap();
+    assert_eq!(v1::ListValuesResponse::decode(&listed[..]).unwrap().folders, ["consul/app/"]);
+}
+
+#[test]
+fn consul_keys_follow_rights_and_never_reach_secrets() {
+    let Some([node]) = cluster::nodes() else { return };
+    let _daemon = node.start_cluster();
+    let admin = consul_api::enable(&node);
+    let id = node.secret("consul/db", b"hidden");
+    for (key, status) in [("db", 404), (id.as_str(), 404), ("?recurse", 404), ("%2e%2e/db", 400)] {
+        assert_eq!(admin.get(&format!("kv/{key}")).status, status, "{key}");
+    }
+    for flag in ["--template-driver golang", "--version-limit 2"] {
+        let run = node.coffer_reading(&words(&format!("config create {flag} consul/t -")), b"x");
+        assert!(run.stderr.contains("is a Consul key"), "{run:?}");
+    }
+
+    let shop = consul_api::with_role(&node, "shop", "deployer", "consul/shop/*");
+    assert!(put(&shop, "shop/a", "1") && put(&admin, "bank/a", "2") && put(&admin, "ads/a", "3"));
+    as_root(&node, "access grant shop auditor consul/ads/*");
+    assert_eq!(shop.get("kv/?keys").json, json!(["ads/a", "shop/a"]));
+    assert_eq!(shop.get("kv/?recurse").json, json!([entry(&shop, "shop/a")]));
+    for path in ["kv/bank/a", "kv/bank/missing", "kv/bank/?recurse", "kv/ads/a"] {
+        for method in ["GET", "PUT", "DELETE"] {
+            shop.send(method, path, b"").failed(403, "Permission denied");
+        }
+    }
+    let (_, mut waiting) = watch(&shop, "kv/shop/?keys");
+    as_root(&node, "access revoke shop deployer consul/shop/*");
+    waiting.finish().unwrap().failed(403, "Permission denied");
+
+    admin.delete("kv/?recurse").expect(200);
+    as_root(&node, "secret inspect consul/db");
+    wait_until("the audit finds the deleted key by name", || {
+        let calls = node.coffer(&words("audit --object consul/shop/a --format {{.Call}}")).stdout;
+        ["ConsulKv/Put", "ConsulKv/Get", "ConsulKv/Delete"].iter().all(|call| calls.contains(call))
+    });
+    assert!(!as_root(&node, "audit --changes --format {{.Call}}").contains("ConsulKv"));
+}
+
+#[test]
+fn granted_key_is_live_and_cannot_be_deleted() {
+    let Some([node, worker]) = credentials::node().and_then(|_| cluster::nodes()) else { return };
+    let _daemons = [node.start_cluster(), worker.start()];
+    let id = cluster::add_worker(&worker, &node);
+    let client = consul_api::enable(&node);
+    assert!(put(&client, "app/a", "") && put(&client, "app/mode", "one"));
+    node.coffer(&words("volume create shop --config consul/app/mode")).succeeded();
+    let create =
+        format!("service create -d --name web --constraint node.id=={id} --config consul/app/mode");
+    let script = "while :; do mode=$(cat /run/configs/mode) && echo \"<$mode>\"; sleep 0.1; done";
+    node.coffer(&[&words(&create)[..], &["--", "sh", "-c", script]].concat()).succeeded();
+    for value in ["one", "", "two"] {
+        assert!(put(&client, "app/mode", value));
+        node.logs_with("web", &format!("<{value}>"));
+        wait_until("units read the value from the volume", || {
+            let read = |node| read_credential(request_credential(node, "shop.service", "mode"));
+            [&node, &worker].into_iter().all(|node| read(node).as_deref() == Some(value))
+        });
+    }
+    for path in ["kv/app/mode", "kv/app?recurse"] {
+        client.delete(path).failed(409, "shop, web");
+    }
+    assert_eq!(client.get("kv/?keys").json, json!(["app/a", "app/mode"]));
+}
+
+#[test]
+fn concurrent_writers_on_two_managers_all_succeed() {
+    const ROUNDS: usize = 5;
+    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let first = consul_api::enable(&nodes[0]);
+    let second = consul_api::client(&nodes[1]).with_token(first.token().unwrap());
+    wait_until("the follower listens", || second.connect().is_some());
+    let write = |writer: usize, client: &Client| {
+        let won = (0..ROUNDS).filter(|round| {
+            assert!(put(client, "shared", &format!("{writer} {round}")));
+            put(client, &format!("once/{round}?cas=0"), "")
+        });
+        won.count()
+    };
+    let created: usize = thread::scope(|scope| {
+        let clients = [&first, &second].into_iter().cycle().take(8).enumerate();
+        let writers: Vec<_> =
+            clients.map(|(at, one)| scope.spawn(move || write(at, one))).collect();
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+    assert_eq!(created, ROUNDS, "each check-and-set has exactly one winner");
+    assert_eq!(entry(&first, "shared"), entry(&second, "shared"));
+}
