@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -195,6 +195,8 @@ pub mod command {
         Cert(super::CertAction),
         #[prost(message, tag = "200")]
         Kv(super::KvAction),
+        #[prost(message, tag = "430")]
+        ConsulKey(super::ConsulKeyAction),
         #[prost(message, tag = "165")]
         Acme(super::AcmeAction),
     }
@@ -2577,6 +2579,11 @@ pub struct Lifecycle {
     pub max_age_secs: u32,
     #[prost(uint32, tag = "332")]
     pub warn_secs: u32,
+    /// Set for the configs that are Consul's keys.
+    #[prost(uint64, tag = "430")]
+    pub created_index: u64,
+    #[prost(uint64, tag = "431")]
+    pub flags: u64,
     /// When the running canary started, if its version was already pending by then.
     #[prost(uint64, optional, tag = "310")]
     pub canary_started_at: ::core::option::Option<u64>,
@@ -2586,6 +2593,44 @@ pub struct Lifecycle {
     /// When each destroyed version was created.
     #[prost(btree_map = "uint32, uint64", tag = "4")]
     pub destroyed: ::prost::alloc::collections::BTreeMap<u32, u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsulKeyAction {
+    /// The modification index that the key must have.
+    #[prost(uint64, optional, tag = "1")]
+    pub cas: ::core::option::Option<u64>,
+    #[prost(oneof = "consul_key_action::Action", tags = "2, 3, 4")]
+    pub action: ::core::option::Option<consul_key_action::Action>,
+}
+/// Nested message and enum types in `ConsulKeyAction`.
+pub mod consul_key_action {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "2")]
+        Put(super::ConsulKeyPut),
+        /// The config's name.
+        #[prost(string, tag = "3")]
+        Delete(::prost::alloc::string::String),
+        /// The keys' prefix, without `consul/`.
+        #[prost(string, tag = "4")]
+        DeleteTree(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsulKeyPut {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub number: u32,
+    #[prost(message, optional, tag = "4")]
+    pub sealed: ::core::option::Option<Sealed>,
+    #[prost(uint64, tag = "5")]
+    pub flags: u64,
+    /// The version that already has this value.
+    #[prost(uint32, optional, tag = "6")]
+    pub same_as: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KvMount {
@@ -3168,6 +3213,9 @@ pub struct SnapshotStart {
     pub wanted_epoch: u32,
     #[prost(uint32, tag = "8")]
     pub oldest_epoch: u32,
+    /// The log index of the last deletion of a Consul key.
+    #[prost(uint64, tag = "430")]
+    pub key_deletion_index: u64,
     /// The digest of the current key, which is optional.
     #[prost(bytes = "vec", tag = "9")]
     pub key_digest: ::prost::alloc::vec::Vec<u8>,

@@ -52,7 +52,7 @@ pub(super) struct WaitContext {
 
 /// Returns whether a call is one of the reads that Consul's clients watch or poll.
 pub(super) fn can_block(call: Call) -> bool {
-    matches!(call, Call::ConsulStatusDescribe)
+    matches!(call, Call::ConsulStatusDescribe | Call::ConsulKvGet | Call::ConsulKvList)
 }
 
 impl Daemon {

@@ -33,8 +33,7 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
         let entries =
             listed.iter().map(|(_, one)| entry(&manager, one)).collect::<Result<_, _>>()?;
         let index = view.state.prefix_index(&rights, &path);
-        let ids = listed.iter().map(|(_, config)| config.id).collect();
-        Ok(convert::response_for_objects(v1::ConsulGetResponse { entries, index }, ids))
+        Ok(Response::new(v1::ConsulGetResponse { entries, index }))
     }
 
     async fn list(&self, request: Request<v1::ConsulListRequest>) -> Reply<v1::ConsulListResponse> {
