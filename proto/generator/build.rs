@@ -11,6 +11,7 @@ const FILES: &[&str] = &[
     "coffer/v1/access.proto",
     "coffer/v1/acme.proto",
     "coffer/v1/audit.proto",
+    "coffer/v1/catalog.proto",
     "coffer/v1/kv.proto",
     "coffer/v1/consul_kv.proto",
     "coffer/v1/policy.proto",

@@ -26,12 +26,13 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 15] = [
+const PROTO_FILES: [&str; 16] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/kv.proto",
     "proto/proto/coffer/v1/consul_kv.proto",
     "proto/proto/coffer/v1/audit.proto",
+    "proto/proto/coffer/v1/catalog.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/monitor.proto",
     "proto/proto/coffer/v1/peers.proto",

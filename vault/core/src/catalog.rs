@@ -1,6 +1,7 @@
 //! The service catalog: where each service's instances listen, and whether they are healthy.
 
 pub mod labels;
+pub mod listing;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

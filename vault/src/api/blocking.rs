@@ -52,7 +52,15 @@ pub(super) struct WaitContext {
 
 /// Returns whether a call is one of the reads that Consul's clients watch or poll.
 pub(super) fn can_block(call: Call) -> bool {
-    matches!(call, Call::ConsulStatusDescribe | Call::ConsulKvGet | Call::ConsulKvList)
+    matches!(
+        call,
+        Call::ConsulStatusDescribe
+            | Call::ConsulKvGet
+            | Call::ConsulKvList
+            | Call::CatalogServices
+            | Call::CatalogInstances
+            | Call::CatalogNodes
+    )
 }
 
 impl Daemon {

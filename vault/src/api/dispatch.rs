@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_proto::v1::{
-    access_server, acme_keys_server, acme_server, audit_server, backup_server,
+    access_server, acme_keys_server, acme_server, audit_server, backup_server, catalog_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
     consul_kv_server, consul_status_server, events_server, kv_server, monitor_server,
     mounts_server, nodes_server, policy_server, public_server, requests_server, rollouts_server,
@@ -51,6 +51,7 @@ impl Service<Request<Body>> for Dispatch {
             rollouts_server::SERVICE_NAME => answer!(rollouts_server::RolloutsServer),
             configs_server::SERVICE_NAME => answer!(configs_server::ConfigsServer),
             services_server::SERVICE_NAME => answer!(services_server::ServicesServer),
+            catalog_server::SERVICE_NAME => answer!(catalog_server::CatalogServer),
             nodes_server::SERVICE_NAME => answer!(nodes_server::NodesServer),
             swarm_server::SERVICE_NAME => answer!(swarm_server::SwarmServer),
             tokens_server::SERVICE_NAME => answer!(tokens_server::TokensServer),

@@ -7,6 +7,7 @@ pub(super) mod api_port;
 mod audit;
 pub(super) mod audit_scan;
 mod backup;
+mod catalog;
 mod cert_authority;
 mod certificates;
 mod certs;

@@ -1,1 +1,73 @@
-//! Tests.
+//! Tests how tasks appear in Consul's catalog and health endpoints.
+
+use coffer_tests::consul_api::{self, Client};
+use coffer_tests::{Node, cluster, wait_for, wait_until};
+use serde_json::json;
+
+use crate::access::people::{as_root, words};
+
+#[test]
+fn tasks_are_listed_until_they_have_drained() {
+    let Some([manager, worker]) = cluster::nodes() else { return };
+    let (daemon, _worker) = (manager.start_cluster(), worker.start());
+    let node = cluster::add_worker(&worker, &manager);
+    let admin = consul_api::enable(&manager);
+    let create = "service create -d --constraint node.role==worker --name";
+    let labels = "--label consul.port=8080 --label consul.drain=20s --label blue";
+    as_root(&manager, &format!("{create} web {labels} -- sleep 600"));
+    as_root(&manager, &format!("{create} unlisted -- sleep 600"));
+    for label in ["consul.port", "consul.drain"] {
+        let run = manager.coffer(&words(&format!("{create} bad --label {label}=x -- true")));
+        assert!(run.stderr.contains(&format!("invalid label {label}")), "{run:?}");
+    }
+    let entry = wait_for("the task passes", || {
+        admin.get("health/service/web?passing&tag=blue").expect(200).get(0).cloned()
+    });
+    let (service, tags) = (&entry["Service"], ["blue", "consul.drain=20s", "consul.port=8080"]);
+    let (ip, _) = worker.address().unwrap().split_once(':').unwrap();
+    assert_eq!((&service["Address"], &service["Port"]), (&json!(ip), &json!(8080)));
+    assert_eq!(admin.get("catalog/services").expect(200), json!({"web": tags}));
+    assert_eq!(admin.get("catalog/service/web?tag=green").expect(200), json!([]));
+    assert_eq!(admin.get("catalog/nodes").expect(200).as_array().unwrap().len(), 2);
+    let on_node = admin.get(&format!("catalog/node/{node}")).expect(200);
+    assert_eq!(&on_node["Services"][service["ID"].as_str().unwrap()], service);
+    assert_eq!(admin.get(&format!("health/node/{node}")).expect(200), entry["Checks"]);
+    check_rights(&manager, &node);
+
+    let before = admin.get("health/service/web");
+    daemon.stop();
+    let _daemon = manager.start();
+    let after = wait_for("the manager serves again", || {
+        admin.try_send("GET", "health/service/web", b"").filter(|reply| reply.json == before.json)
+    });
+    assert!(after.index() >= before.index());
+    check_drain(&manager, &admin);
+}
+
+fn check_rights(manager: &Node, node: &str) {
+    let tenant = consul_api::with_role(manager, "shop", "auditor", "shop-*");
+    assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
+    tenant.get("health/service/web").failed(403, "Permission denied");
+    for path in ["health/state/any", &format!("catalog/node/{node}")] {
+        assert!(!tenant.get(path).expect(200).to_string().contains("\"web\""), "{path}");
+    }
+    as_root(manager, "access grant shop auditor web");
+    let index = tenant.get("health/service/WEB").index();
+    let mut watcher = tenant.connect().unwrap();
+    watcher.start("GET", &format!("health/service/web?index={index}"), b"");
+    as_root(manager, "access revoke shop auditor web");
+    watcher.finish().unwrap().failed(403, "Permission denied");
+}
+
+fn check_drain(manager: &Node, admin: &Client) {
+    let index = admin.get("health/checks/web").index();
+    let mut watcher = admin.connect().unwrap();
+    watcher.start("GET", &format!("health/checks/web?index={index}"), b"");
+    as_root(manager, "service scale -d web=0");
+    assert_eq!(watcher.finish().unwrap().expect(200)[0]["Status"], "critical");
+    assert_eq!(admin.get("health/service/web?passing").expect(200), json!([]));
+    // A task that has exited is not listed, so this one is still running.
+    assert_eq!(admin.get("health/state/critical").expect(200)[0]["ServiceName"], "web");
+    as_root(manager, "service update -d --label-add consul.drain=0s web");
+    wait_until("the task is gone", || admin.get("catalog/services").expect(200) == json!({}));
+}

@@ -1,8 +1,10 @@
 //! Tests a cluster of three managers, a Coffer worker that runs containers, and a stock Docker
 //! Engine. Services must keep running while managers are killed.
 
+use coffer_proto::v1;
 use coffer_tests::engine::Engine;
-use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
+use coffer_tests::{Daemon, Node, Run, Wire, cluster, wait_until};
+use prost::Message as _;
 use serde_json::Value;
 
 use super::PORT;
@@ -22,6 +24,13 @@ fn read(engine: &Engine, container: &str) -> String {
     docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
     let files = ["/run/secrets/pw", "/run/secrets/sub/dir/pw", "/app/conf"];
     Run::of(docker.args(["exec", container, "cat"]).args(files), b"").stdout
+}
+
+/// Returns the addresses of the nodes in the service catalog.
+fn catalog_addresses(manager: &Node) -> Option<Vec<String>> {
+    let response = Wire::of(manager).call("/coffer.v1.Catalog/Nodes", Vec::new()).ok()?;
+    let nodes = v1::CatalogResponse::decode(response.as_slice()).unwrap().nodes;
+    Some(nodes.into_iter().map(|node| node.address).collect())
 }
 
 #[test]
@@ -66,6 +75,9 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
             both.iter().all(|(engine, all)| {
                 all.len() == 2 && all.iter().all(|container| read(engine, container) == value)
             })
+        });
+        wait_until("the catalog has the stock engine's address", || {
+            catalog_addresses(by).is_some_and(|all| all.contains(&stock.address()))
         });
         daemons[leader] = Some(managers[leader].start());
         wait_until("the restarted manager is a voter again", || cluster::voters(by) == 3);

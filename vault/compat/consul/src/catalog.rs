@@ -1,10 +1,102 @@
-//! Serves `/v1/catalog`.
+//! Serves `/v1/catalog` and `/v1/health`.
 
+mod shapes;
+
+use std::collections::BTreeMap;
+
+use axum::http::Method;
 use axum::response::Response;
+use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
+use coffer_proto::v1::catalog_client::CatalogClient;
+use coffer_proto::v1::catalog_instances_request::Scope;
+use coffer_proto::v1::{CatalogInstancesRequest, CatalogRequest, CatalogResponse};
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::request::ApiRequest;
+use crate::{Channel, DATACENTER, response};
 
-pub(crate) async fn serve(_request: ApiRequest, _path: &str) -> Result<Response, Failure> {
-    Err(Failure::unknown_path())
+pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
+    request.require(&Method::GET)?;
+    let everything = request.read_call(CatalogRequest { blocking: request.blocking()? });
+    match *path.splitn(3, '/').collect::<Vec<_>>() {
+        ["catalog", "datacenters"] => Ok(response::json(&[DATACENTER])),
+        ["catalog", "services"] => {
+            let found = client(&request).services(everything).await?.into_inner();
+            let services: BTreeMap<_, _> =
+                found.services.into_iter().map(|one| (one.name, one.tags)).collect();
+            Ok(response::indexed(found.index, response::json(&services)))
+        }
+        ["catalog", "nodes"] => {
+            let found = client(&request).nodes(everything).await?.into_inner();
+            Ok(list(found.index, found.nodes.iter().map(shapes::node)))
+        }
+        [_, "service" | "checks", ""] => Err(Failure::invalid("Missing service name")),
+        [_, "node", ""] => Err(Failure::invalid("Missing node name")),
+        ["health", "state", ""] => Err(Failure::invalid("Missing check state")),
+        ["catalog", "service", name] => {
+            let found = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
+            Ok(list(found.index, found.instances.iter().map(shapes::catalog_entry)))
+        }
+        ["catalog", "node", name] => {
+            let found = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
+            let services: BTreeMap<_, _> =
+                found.instances.iter().map(|one| (&one.id, shapes::service(one))).collect();
+            let node = found.nodes.first().map(shapes::node);
+            let body = node.map(|node| json!({"Node": node, "Services": services}));
+            Ok(response::indexed(found.index, response::json(&body)))
+        }
+        ["health", "service", name] => {
+            let found = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
+            Ok(list(found.index, found.instances.iter().map(shapes::health_entry)))
+        }
+        ["health", "checks", name] => {
+            checks(&request, Some(Scope::Service(name.to_owned())), "any").await
+        }
+        ["health", "node", name] => {
+            checks(&request, Some(Scope::Node(name.to_owned())), "any").await
+        }
+        ["health", "state", state] => checks(&request, None, state).await,
+        _ => Err(Failure::unknown_path()),
+    }
+}
+
+fn client(request: &ApiRequest) -> CatalogClient<Channel> {
+    CatalogClient::new(request.channel.clone()).max_decoding_message_size(MESSAGE_MEMORY_BYTES_MAX)
+}
+
+async fn instances(request: &ApiRequest, scope: Option<Scope>) -> Result<CatalogResponse, Failure> {
+    let only_passing = match request.param("passing") {
+        Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => true,
+        None | Some("0" | "f" | "F" | "false" | "False" | "FALSE") => false,
+        Some(_) => return Err(Failure::invalid("Invalid value for ?passing: expected a boolean")),
+    };
+    let tags = request.params("tag").map(str::to_owned).collect();
+    let query =
+        CatalogInstancesRequest { blocking: request.blocking()?, tags, only_passing, scope };
+    Ok(client(request).instances(request.read_call(query)).await?.into_inner())
+}
+
+async fn checks(
+    request: &ApiRequest,
+    scope: Option<Scope>,
+    state: &str,
+) -> Result<Response, Failure> {
+    let found = instances(request, scope).await?;
+    let of_nodes = found.nodes.iter().map(shapes::node_check);
+    let all = of_nodes.chain(found.instances.iter().flat_map(shapes::checks));
+    let matches = |check: &Value| check.get("Status").is_some_and(|status| status == state);
+    Ok(list(found.index, all.filter(|check| state == "any" || matches(check))))
+}
+
+/// Encodes an array one item at a time, because a `Value` takes many times the memory of its text.
+fn list(index: u64, items: impl Iterator<Item = Value> + Clone) -> Response {
+    struct Array<I>(I);
+    impl<I: Iterator<Item = Value> + Clone> Serialize for Array<I> {
+        fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+            out.collect_seq(self.0.clone())
+        }
+    }
+    response::indexed(index, response::json(&Array(items)))
 }

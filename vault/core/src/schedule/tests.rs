@@ -19,6 +19,7 @@ use crate::state::command::{
     TaskReport, UpdateService,
 };
 
+mod catalog;
 mod exact;
 mod jobs;
 mod rejecting;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Stamp, State};
-use crate::access::{Kind, Rights};
-use crate::catalog::{CatalogNode, Check, Health, Instance, labels};
+use crate::access::{Kind, Rights, Verb};
+use crate::catalog::{CatalogNode, Check, Health, Instance, labels, listing};
 use crate::id::NodeId;
 use crate::labels::Labels;
 use crate::name::Folded;
@@ -39,11 +39,23 @@ impl State {
         let services = rights.list(Kind::Service, &self.services, None);
         // All tasks of a service have the same tags.
         let tasks = services.filter_map(|service| self.task_instances(service).next());
+        let mut instances: Vec<_> = tasks.collect();
+        listing::shrink(&mut instances);
         let mut all = BTreeMap::<_, BTreeSet<_>>::new();
-        for instance in tasks {
+        for instance in instances {
             all.entry(instance.service).or_default().extend(instance.tags.iter().cloned());
         }
         all
+    }
+
+    /// Returns the cluster's nodes in name order, if the caller may see nodes.
+    pub fn catalog_nodes(&self, rights: &Rights) -> Vec<CatalogNode> {
+        if !rights.may(Verb::See, Kind::Node, "*") {
+            return Vec::new();
+        }
+        let mut nodes: Vec<_> = self.nodes().filter_map(|node| CatalogNode::of(node)).collect();
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes
     }
 
     /// Finds a node by ID or hostname, ignoring case. Workers report their own hostnames, so a
@@ -125,7 +137,7 @@ impl State {
     }
 
     fn drain_ns(&self, task: &Task) -> u64 {
-        let is_served = self.cluster().is_some();
+        let is_served = self.cluster().is_some_and(|cluster| cluster.settings.api.has_discovery());
         let service = self.services.get(task.service.object()).filter(|_| is_served);
         service.and_then(|service| labels::drain_ns(&service.spec.labels).ok()).unwrap_or(0)
     }

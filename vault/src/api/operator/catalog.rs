@@ -1,0 +1,135 @@
+//! The `Catalog` service.
+
+use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::catalog::{CatalogNode, Health, Instance, listing};
+use coffer_core::state::State;
+use coffer_proto::v1;
+use coffer_proto::v1::catalog_instances_request::Scope;
+use tonic::{Request, Response, Status};
+
+use crate::api::blocking::Topic;
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+impl v1::catalog_server::Catalog for Daemon {
+    async fn services(
+        &self,
+        request: Request<v1::CatalogRequest>,
+    ) -> Result<Response<v1::CatalogServicesResponse>, Status> {
+        let (blocking, index_of) = (request.get_ref().blocking, index_for(Kind::Service));
+        let (_, view, rights) =
+            self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
+        let services = view.state.catalog_services(&rights).into_iter();
+        let services = services
+            .map(|(name, tags)| v1::CatalogService { name, tags: tags.into_iter().collect() })
+            .collect();
+        let index = view.state.catalog_index();
+        Ok(Response::new(v1::CatalogServicesResponse { index, services }))
+    }
+
+    async fn instances(
+        &self,
+        request: Request<v1::CatalogInstancesRequest>,
+    ) -> Result<Response<v1::CatalogResponse>, Status> {
+        let query = request.get_ref();
+        let index_of = |state: &State, rights: &Rights| match &query.scope {
+            Some(Scope::Service(name)) => {
+                let need = RequiredRight::new(Verb::See, Kind::Service, name.to_ascii_lowercase());
+                rights.require(&need).or_status().map(|()| state.catalog_index())
+            }
+            Some(Scope::Node(_)) => index_for(Kind::Node)(state, rights),
+            None => index_for(Kind::Service)(state, rights),
+        };
+        let (_, view, rights) =
+            self.blocking_view(&request, query.blocking, Topic::Catalog, index_of).await?;
+        let (nodes, mut instances) = select(&view.state, &rights, query.scope.as_ref());
+        instances.retain(|one| {
+            (!query.only_passing || one.health() == Health::Passing)
+                && query.tags.iter().all(|tag| one.has_tag(tag))
+        });
+        if matches!(query.scope, Some(Scope::Service(_))) && !listing::fits(&instances) {
+            return Err(Status::out_of_range(format!(
+                "the tags of this service's instances exceed {} MiB: shorten its labels or tags",
+                listing::TAG_BYTES_MAX >> 20
+            )));
+        }
+        listing::shrink(&mut instances);
+        Ok(response(&view.state, nodes, instances))
+    }
+
+    async fn nodes(
+        &self,
+        request: Request<v1::CatalogRequest>,
+    ) -> Result<Response<v1::CatalogResponse>, Status> {
+        let (blocking, index_of) = (request.get_ref().blocking, index_for(Kind::Node));
+        let (_, view, rights) =
+            self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
+        Ok(response(&view.state, view.state.catalog_nodes(&rights), Vec::new()))
+    }
+}
+
+/// Returns a function that gives the catalog's index to callers who may see objects of this kind.
+fn index_for(kind: Kind) -> impl Fn(&State, &Rights) -> Result<u64, Status> {
+    move |state, rights| {
+        rights.require_some(Verb::See, kind).or_status().map(|()| state.catalog_index())
+    }
+}
+
+fn select(
+    state: &State,
+    rights: &Rights,
+    scope: Option<&Scope>,
+) -> (Vec<CatalogNode>, Vec<Instance>) {
+    match scope {
+        Some(Scope::Service(name)) => (Vec::new(), state.instances(name)),
+        Some(Scope::Node(name)) => {
+            let node = name.parse().ok().map(CatalogNode::at).or_else(|| state.catalog_node(name));
+            let all = state.visible_instances(rights);
+            let instances: Vec<_> = all.filter(|one| Some(&one.node) == node.as_ref()).collect();
+            let node = node.filter(|node| node.id.is_some() || !instances.is_empty());
+            (node.into_iter().collect(), instances)
+        }
+        None => (state.catalog_nodes(rights), state.visible_instances(rights).collect()),
+    }
+}
+
+fn response(
+    state: &State,
+    nodes: Vec<CatalogNode>,
+    instances: Vec<Instance>,
+) -> Response<v1::CatalogResponse> {
+    Response::new(v1::CatalogResponse {
+        index: state.catalog_index(),
+        nodes: nodes.into_iter().map(node_to).collect(),
+        instances: instances.into_iter().map(instance_to).collect(),
+    })
+}
+
+fn node_to(node: CatalogNode) -> v1::CatalogNode {
+    v1::CatalogNode {
+        // Traefik tells instances apart by their own ID and their node's, so it must not be empty.
+        id: node.id.map_or_else(|| node.name.clone(), |id| id.to_string()),
+        name: node.name,
+        address: node.address.to_string(),
+        status: node.status.as_str().to_owned(),
+    }
+}
+
+fn instance_to(instance: Instance) -> v1::CatalogInstance {
+    let checks = instance.checks.into_iter().map(|check| v1::CatalogCheck {
+        id: check.id,
+        name: check.name,
+        kind: check.kind.to_owned(),
+        status: check.status.as_str().to_owned(),
+    });
+    v1::CatalogInstance {
+        id: instance.id,
+        service: instance.service,
+        node: Some(node_to(instance.node)),
+        address: instance.address.to_string(),
+        port: instance.port.into(),
+        tags: instance.tags.to_vec(),
+        meta: instance.meta.as_map().clone(),
+        checks: checks.collect(),
+    }
+}
