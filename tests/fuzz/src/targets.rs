@@ -36,15 +36,17 @@ use coffer_storage::snapshot::read_records;
 use coffer_tests::disk::{FaultyDisk, Image};
 use prost::Message;
 
+mod dns;
 mod vault;
 
+pub use dns::dns;
 pub use vault::{vault_body, vault_path};
 
 /// A function that processes one fuzz input.
 pub type FuzzTarget = fn(&[u8]);
 
 /// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, FuzzTarget, &[&str]); 25] = [
+pub const ALL: [(&str, FuzzTarget, &[&str]); 26] = [
     ("acme_json", acme_json, &[]),
     ("acme_jws", acme_jws, &[]),
     ("audit", audit, &["audit-record"]),
@@ -52,6 +54,7 @@ pub const ALL: [(&str, FuzzTarget, &[&str]); 25] = [
     ("certificate", certificate, &[]),
     ("csr", request, &[]),
     ("disk_key", disk_key, &["disk-key"]),
+    ("dns", dns, &[]),
     ("join_token", join_token, &[]),
     ("jwt", jwt, &[]),
     ("keyring", keyring, &["keyring", "sealed-file"]),
