@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bench::daemon::{Daemon, Scratch, sibling};
@@ -83,7 +83,6 @@ impl Client for KvClient {
 
 struct Bench {
     args: Args,
-    cofferd: PathBuf,
     managers: Vec<Daemon>,
     ours: Servers,
     table: Table,
@@ -112,12 +111,12 @@ impl Bench {
     async fn start(args: Args) -> Result<Self, Failure> {
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
         let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
-        let run = |line| coffer(&cofferd, &managers[0], line);
+        let run = |line| managers[0].coffer(line);
         let mut ours = Servers::trusting(&run("swarm api --ca")?)?;
         ours.token = run("access token create -qy bench --role developer --names secret/*")?;
         (ours.addrs, ours.pids) = managers.iter().map(|it| (it.api_addr(), it.pid())).unzip();
         let table = Table::new(&["measurement", "Coffer", "OpenBao", "ratio", "target"]);
-        Ok(Self { args, cofferd, managers, ours, table })
+        Ok(Self { args, managers, ours, table })
     }
 
     /// Times writes until the last of three tasks has read the new value.
@@ -129,7 +128,7 @@ impl Bench {
         for (path, mode) in [(scratch.path(), 0o755), (&task, 0o755), (&out, 0o777)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
         }
-        let run = |line: &str| coffer(&self.cofferd, &self.managers[0], line);
+        let run = |line: &str| self.managers[0].coffer(line);
         fs::write(&ca, run("swarm api --ca")?)?;
         let put = || {
             self.ours.set_up(
@@ -276,15 +275,4 @@ impl Bench {
             json!(target),
         ]);
     }
-}
-
-/// Runs `coffer` as root, and returns its output.
-fn coffer(cofferd: &Path, manager: &Daemon, line: &str) -> Result<String, Failure> {
-    let mut command = Command::new(cofferd.with_file_name("coffer"));
-    command.env("COFFER_HOST", format!("unix://{}", manager.socket().display()));
-    let output = command.args(line.split(' ')).stderr(Stdio::inherit()).output()?;
-    if !output.status.success() {
-        return Err(format!("coffer {line}: {}", output.status).into());
-    }
-    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }

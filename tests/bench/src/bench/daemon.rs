@@ -1,6 +1,7 @@
 //! Runs a real `cofferd` in its own directories, and connects to its socket.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use rustix::thread::{capabilities, set_capabilities, set_thread_res_uid};
 use tokio::net::UnixStream;
 use tonic::codegen::http::Uri;
 
+use crate::Failure;
 use crate::wire::Wire;
 
 /// How long to wait for a daemon to accept connections.
@@ -19,8 +21,13 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first manager's node port. The others use the following ports.
 const FIRST_PORT: u16 = 23_770;
 
+/// Returns a node's own address, on which it can use the same port as the other nodes.
+fn node_ip(number: u16) -> Ipv4Addr {
+    Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + u32::from(number))
+}
+
 fn node_addr(number: u16) -> String {
-    format!("127.0.0.1:{}", FIRST_PORT + number)
+    format!("{}:{}", node_ip(number), FIRST_PORT + number)
 }
 
 /// A temporary directory that is removed on drop.
@@ -149,6 +156,10 @@ impl Daemon {
         self.child.id()
     }
 
+    pub fn ip(&self) -> Ipv4Addr {
+        node_ip(self.number)
+    }
+
     /// Returns the address of the node port.
     pub fn addr(&self) -> String {
         node_addr(self.number)
@@ -156,7 +167,7 @@ impl Daemon {
 
     /// Returns the address that `enable_remote_api` passes to `--api-addr`.
     pub fn api_addr(&self) -> String {
-        node_addr(self.number + 100)
+        format!("{}:{}", self.ip(), FIRST_PORT + self.number + 100)
     }
 
     /// Restarts the daemon with `--api-addr`.
@@ -165,6 +176,17 @@ impl Daemon {
         let mut command = command(&self.program, self.scratch.path(), self.number, false);
         self.child = command.args(["--api-addr", &self.api_addr()]).spawn()?;
         self.connect().await.map(drop)
+    }
+
+    /// Runs `coffer` as root, and returns its output.
+    pub fn coffer(&self, line: &str) -> Result<String, Failure> {
+        let mut command = Command::new(self.program.with_file_name("coffer"));
+        command.env("COFFER_HOST", format!("unix://{}", self.socket().display()));
+        let output = command.args(line.split(' ')).stderr(Stdio::inherit()).output()?;
+        if !output.status.success() {
+            return Err(format!("coffer {line}: {}", output.status).into());
+        }
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }
 
     pub fn state_dir(&self) -> PathBuf {

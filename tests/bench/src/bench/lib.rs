@@ -3,6 +3,7 @@
 pub mod agents;
 pub mod api;
 pub mod applying;
+pub mod consul;
 pub mod creates;
 pub mod daemon;
 pub mod delivery_workers;

@@ -20,7 +20,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The nodes' API ports. Each node also uses the following port.
 const PORTS: [u16; 3] = [23_760, 23_762, 23_764];
 
-/// A cluster that serves Vault's API. Its first node is the leader.
+/// A cluster that serves Vault's or Consul's API. Its first node is the leader.
 pub struct Servers {
     pub addrs: Vec<String>,
     pub pids: Vec<u32>,
@@ -38,18 +38,41 @@ impl Servers {
         Ok(Self { addrs: Vec::new(), pids: Vec::new(), token: String::new(), tls })
     }
 
+    /// Like `trusting`, for a new `cert.pem` and `key.pem` in a directory.
+    pub fn self_signed(directory: &Path) -> Result<Self, Failure> {
+        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+            -subj /CN=bench -keyout key.pem -out cert.pem -addext subjectAltName=IP:127.0.0.1 \
+            -addext basicConstraints=CA:FALSE";
+        let mut openssl = Command::new("openssl");
+        crate::packages::run(openssl.args(request.split(' ')).current_dir(directory))?;
+        Self::trusting(&fs::read_to_string(directory.join("cert.pem"))?)
+    }
+
     pub async fn connect(&self, node: usize) -> io::Result<Engine> {
         let tcp = TcpStream::connect(&self.addrs[node]).await?;
         tcp.set_nodelay(true)?;
         let stream = self.tls.connect(tcp.peer_addr()?.ip().into(), tcp).await?;
-        Ok(Engine::over(stream).for_api("/v1", format!("X-Vault-Token: {}\r\n", self.token)))
+        let header =
+            (!self.token.is_empty()).then(|| format!("Authorization: Bearer {}\r\n", self.token));
+        Ok(Engine::over(stream).for_api("/v1", header.unwrap_or_default()))
+    }
+
+    /// Posts JSON, retrying while the cluster starts.
+    pub async fn set_up(&self, node: usize, path: &str, body: Value) -> io::Result<Value> {
+        self.retry(node, "POST", path, &body.to_string()).await
     }
 
     /// Sends a request, retrying while the cluster starts.
-    pub async fn set_up(&self, node: usize, path: &str, body: Value) -> io::Result<Value> {
-        let (start, body) = (Instant::now(), body.to_string());
+    pub async fn retry(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> io::Result<Value> {
+        let start = Instant::now();
         loop {
-            let result = async { self.connect(node).await?.call("POST", path, &body).await }.await;
+            let result = async { self.connect(node).await?.call(method, path, body).await }.await;
             if result.is_ok() || start.elapsed() > STARTUP_TIMEOUT {
                 return result;
             }
@@ -69,12 +92,7 @@ impl OpenBaoCluster {
     /// Starts the cluster, and logs in with a token that may only use `secret/`.
     pub async fn start(program: &Path, parent: &Path) -> Result<Self, Failure> {
         let scratch = Scratch::new(parent, "openbao")?;
-        let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
-            -subj /CN=bao -keyout key.pem -out cert.pem -addext subjectAltName=IP:127.0.0.1 \
-            -addext basicConstraints=CA:FALSE";
-        let mut openssl = Command::new("openssl");
-        crate::packages::run(openssl.args(request.split(' ')).current_dir(scratch.path()))?;
-        let servers = Servers::trusting(&fs::read_to_string(scratch.path().join("cert.pem"))?)?;
+        let servers = Servers::self_signed(scratch.path())?;
         let mut cluster = Self { servers, children: Vec::new(), scratch };
         PORTS.into_iter().try_for_each(|port| cluster.spawn(program, port))?;
         cluster.unseal().await?;
