@@ -63,6 +63,12 @@ fn launcher(name: &str) -> Option<(&str, String)> {
         "test-postgres" | "test-mariadb" | "test-redis" => {
             (name, format!("exec {}", crate::databases::launcher(name.strip_prefix("test-")?)?))
         }
+        "dig" | "haproxy" => {
+            let root = packages::debian_program("dns-clients", &["bind9-dnsutils", "haproxy"])?;
+            let program = root.join(if name == "dig" { "usr/bin" } else { "usr/sbin" }).join(name);
+            let (root, lib) = (quoted(&root), format!("lib/{}-linux-gnu", std::env::consts::ARCH));
+            (name, format!("LD_LIBRARY_PATH={root}/usr/{lib}:{root}/{lib} {}", exec(&program)))
+        }
         "hvac" => ("python3", python_with(&python("hvac", &HVAC)?)?),
         "standardwebhooks" => {
             ("python3", python_with(&python(name, &["standardwebhooks==1.0.0"])?)?)

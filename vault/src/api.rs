@@ -13,6 +13,7 @@ mod connection_revocation;
 mod connection_slots;
 pub(crate) mod convert;
 mod dispatch;
+mod dns;
 mod errors;
 mod expiry;
 mod handshake;

@@ -31,6 +31,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+use super::dns::DnsPort;
 use super::listener::{Connection, Proof, RemotePeer, Servers};
 use super::public::{self, PublicServer, Transport};
 use super::vault::{self, VaultServer};
@@ -90,6 +91,7 @@ pub(crate) enum RemoteError {
 /// The API port, and the `--tls-ca`, `--tls-cert` and `--tls-key` files if they are set.
 pub(crate) struct Remote {
     port: Port,
+    dns: DnsPort,
     files: Option<Files>,
     /// The contents of the files, until they have been applied.
     loaded: Option<LoadedFiles>,
@@ -131,7 +133,8 @@ impl Remote {
     pub(crate) async fn open(host: HostOverride) -> Result<Self, RemoteError> {
         let files = host.files.map(|files| Files::open(files, clock::now().secs()));
         let (files, loaded) = files.transpose()?.unzip();
-        Ok(Self { port: Port::new(host.addr, host.names).await?, files, loaded })
+        let port = Port::new(host.addr, host.names).await?;
+        Ok(Self { port, dns: DnsPort::default(), files, loaded })
     }
 
     pub(super) async fn start(
@@ -164,7 +167,8 @@ impl Remote {
         if let Some(found) = self.loaded.take().or_else(reload) {
             server.apply_files(found);
         }
-        let status = self.port.refresh(&server.daemon).await;
+        let mut status = self.port.refresh(&server.daemon).await;
+        status.dns_problem = self.dns.refresh(&server.daemon, self.port.dns_addr).await;
         server
             .certificates
             .set_custom(self.files.as_ref().map(Files::pair).or_else(|| self.port.pair()));
