@@ -21,6 +21,7 @@ const FILES: &[&str] = &[
     "coffer/v1/peers.proto",
     "coffer/v1/processes.proto",
     "coffer/v1/public.proto",
+    "coffer/v1/registration.proto",
     "coffer/v1/rollout.proto",
     "coffer/v1/rotation.proto",
     "coffer/v1/spec.proto",

@@ -355,10 +355,10 @@ impl Daemon {
         tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
-        tokio::spawn(controllers::run(
-            SecretDrivers::at(self.config.plugins.clone()),
-            Arc::clone(&manager),
-        ));
+        let drivers = SecretDrivers::at(self.config.plugins.clone());
+        tokio::spawn(controllers::run(drivers, Arc::clone(&manager)));
+        let checks = controllers::instance_checks::InstanceChecks::avoiding(self.own_ports());
+        tokio::spawn(controllers::run(checks, Arc::clone(&manager)));
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));

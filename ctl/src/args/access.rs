@@ -173,7 +173,7 @@ pub(crate) struct MemberArgs {
 #[derive(Debug, Args)]
 #[command(mut_group("EndArgs", |end| end.requires("role")))]
 pub(crate) struct InviteArgs {
-    /// Also grant a role: reader, deployer, developer, operator, auditor or admin
+    /// Also grant a role: reader, registrar, deployer, developer, operator, auditor or admin
     #[arg(long, requires = "names", value_parser = Role::parse)]
     pub(crate) role: Option<Role>,
     /// Names that the role applies to: a prefix such as 'shop-*', a single name, or '*'
@@ -202,7 +202,7 @@ pub(crate) struct BindingArgs {
     /// An identity or a group
     #[arg(value_name = "SUBJECT", value_parser = SubjectName::parse)]
     pub(crate) subject: SubjectName,
-    /// reader, deployer, developer, operator, auditor or admin
+    /// reader, registrar, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
     /// A prefix such as 'shop-*', a single name, or '*' (quote it so the shell does not expand it)
@@ -242,7 +242,7 @@ pub(crate) struct EndArgs {
 /// A permission, written as a verb and an object.
 #[derive(Debug, Args)]
 pub(crate) struct RightArgs {
-    /// see, read, use, write or remove
+    /// see, read, use, write, remove or register
     #[arg(value_name = "VERB", value_parser = Verb::parse)]
     verb: Verb,
     /// secret/NAME, config/NAME, service/NAME, cert/NAME, access/NAMES, node, cluster or audit.

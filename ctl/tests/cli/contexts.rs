@@ -139,6 +139,6 @@ fn login_and_access_errors_include_hints() {
 #[test]
 fn roles_table_explains_use_permission() {
     let said = User::new().run_line("access roles").stdout;
-    let deployer = "deployer    s u         s r u w x   s r w x   s         s         -         -         s u x\n";
+    let deployer = "deployer    s u         s r u w x   s r w x     s         s         -         -         s u x\n";
     assert!(said.contains(deployer) && said.contains("'use' keeps a value out of"), "{said}");
 }

@@ -427,3 +427,47 @@ pub struct UpdateStatus {
     #[prost(string, tag = "6")]
     pub message: ::prost::alloc::string::String,
 }
+/// A registered service instance. `coffer_core::catalog::instance_spec` describes the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InstanceSpec {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// An IP address, or empty for the caller's.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "4")]
+    pub port: u32,
+    #[prost(string, repeated, tag = "5")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub meta: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(message, repeated, tag = "7")]
+    pub checks: ::prost::alloc::vec::Vec<InstanceCheck>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InstanceCheck {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// "ttl", "http" or "tcp".
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// The URL or address to probe.
+    #[prost(string, tag = "4")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub period_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub timeout_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub deregister_after_ms: u64,
+    /// "passing", "warning" or "critical".
+    #[prost(string, tag = "8")]
+    pub status: ::prost::alloc::string::String,
+}

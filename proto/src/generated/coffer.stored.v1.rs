@@ -66,7 +66,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165, 450"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -199,6 +199,8 @@ pub mod command {
         ConsulKey(super::ConsulKeyAction),
         #[prost(message, tag = "165")]
         Acme(super::AcmeAction),
+        #[prost(message, tag = "450")]
+        Registration(super::RegistrationAction),
     }
 }
 /// The caller that requested a command. Absent for the daemon's own commands.
@@ -955,6 +957,51 @@ pub struct CertReport {
     pub at_secs: u64,
     #[prost(bytes = "vec", optional, tag = "8")]
     pub loaded: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+/// Registered service instances. `coffer_core::catalog::registration` describes the fields.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegistrationAction {
+    #[prost(oneof = "registration_action::Action", tags = "1, 2, 3")]
+    pub action: ::core::option::Option<registration_action::Action>,
+}
+/// Nested message and enum types in `RegistrationAction`.
+pub mod registration_action {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "1")]
+        Register(super::Registration),
+        #[prost(string, tag = "2")]
+        Deregister(::prost::alloc::string::String),
+        #[prost(message, tag = "3")]
+        Report(super::CheckReport),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Registration {
+    #[prost(string, tag = "1")]
+    pub serial: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub owner_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub agent: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub spec: ::core::option::Option<super::super::spec::v1::InstanceSpec>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckReport {
+    #[prost(message, repeated, tag = "1")]
+    pub changed: ::prost::alloc::vec::Vec<CheckStatuses>,
+    #[prost(string, repeated, tag = "2")]
+    pub expired: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckStatuses {
+    #[prost(string, tag = "1")]
+    pub serial: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub statuses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// ACME. `coffer_core::acme` describes the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3102,7 +3149,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3165,6 +3212,8 @@ pub mod snapshot_record {
         Mount(super::KvMount),
         #[prost(message, tag = "165")]
         Acme(super::AcmePart),
+        #[prost(message, tag = "450")]
+        Registration(super::Registration),
     }
 }
 /// The subject that started an object's running canary.

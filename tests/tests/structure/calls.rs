@@ -39,6 +39,7 @@ const PROTO_FILES: [&str; 16] = [
     "proto/proto/coffer/v1/policy.proto",
     "proto/proto/coffer/v1/public.proto",
     "proto/proto/coffer/v1/consul.proto",
+    "proto/proto/coffer/v1/registration.proto",
     "proto/proto/coffer/v1/rollout.proto",
     "proto/proto/coffer/v1/webhook.proto",
     "proto/proto/coffer/v1/workload.proto",

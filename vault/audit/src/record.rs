@@ -126,6 +126,7 @@ impl Record {
             None if is_about("issued certificate") => "certificate issued",
             None if is_about("revoked certificate") => "certificate revoked",
             None if is_about("purged") => "purge",
+            None if is_about("deregistered") => "deregistration",
             None if is_about("ACME account") => "ACME account",
             None if is_about("workload CA") => "workload CA",
             None if self.issued.is_empty() => "audit",

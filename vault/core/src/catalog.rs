@@ -1,7 +1,10 @@
 //! The service catalog: where each service's instances listen, and whether they are healthy.
 
+pub mod check_timers;
+pub mod instance_spec;
 pub mod labels;
 pub mod listing;
+pub mod registration;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -18,6 +18,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
+use crate::catalog::registration::Registrations;
 use crate::cluster::Cluster;
 use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::settings::SettingsChange;
@@ -68,6 +69,7 @@ mod policy_file;
 mod protect;
 mod read;
 mod recover;
+mod registrations;
 mod restore;
 mod rights;
 mod roots;
@@ -161,6 +163,7 @@ pub struct State {
     policy: Arc<Policy>,
     workload: Arc<Workload>,
     acme: Arc<Acme>,
+    registrations: Registrations,
 }
 
 impl Default for State {
@@ -197,6 +200,7 @@ impl Default for State {
             policy: Arc::default(),
             workload: Arc::default(),
             acme: Arc::default(),
+            registrations: Registrations::default(),
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod certificate_renewal;
 pub mod clock_skew;
 pub mod data_key_rotation;
 pub mod feature_level;
+pub mod instance_checks;
 pub mod join_token_rotation;
 pub mod manager_address;
 pub mod peer_key_rotation;

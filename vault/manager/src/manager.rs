@@ -29,6 +29,7 @@ pub mod peer_key;
 mod peer_probe;
 mod rate_limit;
 mod reads;
+mod registrations;
 pub mod reports;
 mod roots;
 mod secrets;
@@ -252,6 +253,7 @@ pub struct Manager {
     probes: Probes,
     controllers: Controllers,
     signing: workload::Signing,
+    check_timers: Mutex<registrations::LeaderTimers>,
 }
 
 impl Manager {
@@ -338,6 +340,7 @@ impl Manager {
             probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
             signing: workload::Signing::default(),
+            check_timers: Mutex::default(),
         })
     }
 

@@ -14,6 +14,7 @@ mod new_value;
 mod node;
 mod object;
 mod outcome;
+mod registration;
 mod root;
 mod rotation;
 mod seat;

@@ -133,6 +133,11 @@ impl Confiner {
         self.hierarchies.iter().map(|one| one.mount.clone()).collect()
     }
 
+    /// Returns the daemon's ports other than the node port.
+    pub fn reserved_ports(&self) -> &[u16] {
+        &self.reserved_ports
+    }
+
     /// Builds the confinement that applies `limits` to a task and blocks `ports`.
     pub fn confine(
         &self,

@@ -8,6 +8,7 @@ mod certificate;
 mod container;
 pub mod docker;
 pub mod fields;
+pub mod instance;
 pub mod message;
 mod message_error;
 pub mod objects;

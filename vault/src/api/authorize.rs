@@ -318,11 +318,16 @@ fn audit_key(key: LimitKey, call: Option<Call>, code: Code) -> LimitKey {
     match key {
         LimitKey::Address(_) if call == Some(Call::AcmeSubmit) => LimitKey::AcmeClients,
         LimitKey::Address(_) => LimitKey::Strangers,
-        LimitKey::Identity(id) if code == Code::Ok && call.is_some_and(can_block) => {
+        LimitKey::Identity(id) if code == Code::Ok && call.is_some_and(is_polled) => {
             LimitKey::Polls(id)
         }
         _ => key,
     }
+}
+
+/// Returns whether clients repeat a call constantly, so that it needs a separate audit allowance.
+fn is_polled(call: Call) -> bool {
+    can_block(call) || matches!(call, Call::RegistrationsUpdateCheck | Call::RegistrationsList)
 }
 
 /// Returns the audit detail. For a denial, this is the first sentence of the message, which names

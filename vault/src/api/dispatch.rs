@@ -10,9 +10,9 @@ use coffer_proto::v1::{
     access_server, acme_keys_server, acme_server, audit_server, backup_server, catalog_server,
     cert_authority_server, cert_profiles_server, certificates_server, certs_server, configs_server,
     consul_kv_server, consul_status_server, events_server, kv_server, monitor_server,
-    mounts_server, nodes_server, policy_server, public_server, requests_server, rollouts_server,
-    roots_server, secrets_server, services_server, sessions_server, swarm_server, tokens_server,
-    webhook_server,
+    mounts_server, nodes_server, policy_server, public_server, registrations_server,
+    requests_server, rollouts_server, roots_server, secrets_server, services_server,
+    sessions_server, swarm_server, tokens_server, webhook_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -62,6 +62,9 @@ impl Service<Request<Body>> for Dispatch {
             cert_profiles_server::SERVICE_NAME => answer!(cert_profiles_server::CertProfilesServer),
             cert_authority_server::SERVICE_NAME => {
                 answer!(cert_authority_server::CertAuthorityServer)
+            }
+            registrations_server::SERVICE_NAME => {
+                answer!(registrations_server::RegistrationsServer)
             }
             acme_keys_server::SERVICE_NAME => answer!(acme_keys_server::AcmeKeysServer),
             acme_server::SERVICE_NAME => answer!(acme_server::AcmeServer),

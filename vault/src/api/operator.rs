@@ -23,6 +23,7 @@ mod monitor;
 mod mounts;
 mod nodes;
 mod policy;
+mod registrations;
 mod requests;
 mod rollouts;
 mod roots;

@@ -64,6 +64,11 @@ impl NodePort {
 }
 
 impl Daemon {
+    /// Returns the ports that this daemon's flags select.
+    pub(crate) fn own_ports(&self) -> Vec<u16> {
+        [self.config.confiner.reserved_ports(), &[self.config.listen.port()]].concat()
+    }
+
     /// Fails if the requested listen address differs from the current one.
     pub fn require_listener(&self, asked: &str) -> Result<(), InitError> {
         let listen = self.listen_addr().map_err(InitError::Port)?;

@@ -81,7 +81,7 @@ pub(crate) struct TrustArgs {
 /// The identity that a program logs in as, and an optional role to grant it.
 #[derive(Debug, Args)]
 pub(crate) struct ProgramArgs {
-    /// Also grant a role: reader, deployer, developer, operator, auditor or admin
+    /// Also grant a role: reader, registrar, deployer, developer, operator, auditor or admin
     #[arg(long, requires = "names", value_parser = Role::parse)]
     pub(crate) role: Option<Role>,
     /// Names that the role applies to: a prefix such as 'shop-*', a single name, or '*'

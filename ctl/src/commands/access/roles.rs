@@ -8,11 +8,12 @@ use crate::page::Page;
 use crate::{out, table};
 
 const LEGEND: &str = "
-s  see     an object's name and state, but never its value
-r  read    values; a service's command, environment and logs; the audit log
-u  use     give a secret or config to a service; get a certificate
-w  write   create and change; for access: grant and revoke
-x  remove  remove; for cert: revoke
+s  see       an object's name and state, but never its value
+r  read      values; a service's command, environment and logs; the audit log
+u  use       give a secret or config to a service; get a certificate
+w  write     create and change; for access: grant and revoke
+x  remove    remove; for cert: revoke
+g  register  add instances to the service catalog through Consul's API
 
 For cert, the name is that of a profile or of a service. Changing a profile
 requires a binding on '*'.
@@ -57,6 +58,7 @@ fn cell(role: Role, kind: Kind) -> String {
         Verb::Use => "u",
         Verb::Write => "w",
         Verb::Remove => "x",
+        Verb::Register => "g",
     };
     let held: Vec<_> = Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(letter).collect();
     if held.is_empty() { "-".to_owned() } else { held.join(" ") }

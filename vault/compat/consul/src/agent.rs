@@ -1,10 +1,122 @@
-//! Serves `/v1/agent`.
+//! Serves `/v1/agent`: the instances that the caller has registered, and their checks.
 
+mod definition;
+
+use std::collections::BTreeMap;
+
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use coffer_proto::v1;
+use coffer_proto::v1::registrations_client::RegistrationsClient;
+use serde::Serialize;
 
 use crate::failure::Failure;
 use crate::request::ApiRequest;
+use crate::response;
 
-pub(crate) async fn serve(_request: ApiRequest, _path: &str) -> Result<Response, Failure> {
-    Err(Failure::unknown_path())
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AgentService<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    service: &'a str,
+    tags: &'a [String],
+    meta: &'a BTreeMap<String, String>,
+    port: u32,
+    address: &'a str,
+    weights: BTreeMap<&'static str, u8>,
+    enable_tag_override: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AgentCheck<'a> {
+    node: &'a str,
+    #[serde(rename = "CheckID")]
+    id: &'a str,
+    name: &'a str,
+    status: &'a str,
+    notes: &'a str,
+    output: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: &'a [String],
+    #[serde(rename = "Type")]
+    kind: &'a str,
+}
+
+pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, Failure> {
+    let mut client = RegistrationsClient::new(request.channel.clone());
+    // An ID may contain slashes.
+    let segments: Vec<_> = path.splitn(3, '/').collect();
+    match segments[..] {
+        ["services" | "checks"] => {
+            request.require(&Method::GET)?;
+            let list = client.list(v1::ListRegistrationsRequest {}).await?.into_inner();
+            return Ok(if path == "services" { services(&list) } else { checks(&list) });
+        }
+        ["service", "register"] => {
+            request.require(&Method::PUT)?;
+            client.register(definition::parse_service(&request.body)?).await?;
+        }
+        ["service", "deregister", id] => {
+            request.require(&Method::PUT)?;
+            let node = request.param("node").map(str::to_owned);
+            client.deregister(v1::DeregisterRequest { id: id.to_owned(), node }).await?;
+        }
+        ["check", verb @ ("pass" | "warn" | "fail" | "update"), id] => {
+            request.require(&Method::PUT)?;
+            let status = match verb {
+                "pass" => "passing".to_owned(),
+                "warn" => "warning".to_owned(),
+                "fail" => "critical".to_owned(),
+                _ => definition::parse_update(&request.body)?,
+            };
+            client.update_check(v1::UpdateCheckRequest { id: id.to_owned(), status }).await?;
+        }
+        ["check", "register" | "deregister", ..] => {
+            return Err(Failure::unsupported(
+                "separate checks",
+                "register them with their service",
+            ));
+        }
+        ["maintenance"] | ["service", "maintenance", _] => {
+            return Err(Failure::unsupported("maintenance mode", "fail a check, or deregister"));
+        }
+        _ => return Err(Failure::unknown_path()),
+    }
+    Ok(response::text(StatusCode::OK, ""))
+}
+
+fn services(list: &v1::ListRegistrationsResponse) -> Response {
+    let all = list.instances.iter().map(|instance| AgentService {
+        id: &instance.id,
+        service: &instance.service,
+        tags: &instance.tags,
+        meta: &instance.meta,
+        port: instance.port,
+        address: &instance.address,
+        weights: [("Passing", 1), ("Warning", 1)].into(),
+        enable_tag_override: false,
+    });
+    response::json(&all.map(|one| (one.id, one)).collect::<BTreeMap<_, _>>())
+}
+
+fn checks(list: &v1::ListRegistrationsResponse) -> Response {
+    let all = list.instances.iter().flat_map(|instance| {
+        instance.checks.iter().map(|check| AgentCheck {
+            node: &list.node,
+            id: &check.id,
+            name: &check.name,
+            status: &check.status,
+            notes: "",
+            output: "",
+            service_id: &instance.id,
+            service_name: &instance.service,
+            service_tags: &instance.tags,
+            kind: &check.kind,
+        })
+    });
+    response::json(&all.map(|one| (one.id, one)).collect::<BTreeMap<_, _>>())
 }

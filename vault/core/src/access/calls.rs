@@ -4,7 +4,7 @@
 //! is checked later, against the command or the results.
 
 use super::role::Kind::{Access, Audit, Cert, Cluster, Config, Node, Secret, Service};
-use super::role::Verb::{Read, Remove, See, Use, Write};
+use super::role::Verb::{Read, Register, Remove, See, Use, Write};
 use super::role::{Kind, Verb};
 
 /// The kind of caller.
@@ -231,6 +231,10 @@ calls! {
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
     ServicesKill = 68, "/coffer.v1.Services/Kill", CallRule::Admin("it overrides the service's stop grace period");
+    RegistrationsRegister = 730, "/coffer.v1.Registrations/Register", CallRule::Right(Register, Service);
+    RegistrationsDeregister = 731, "/coffer.v1.Registrations/Deregister", CallRule::Right(Register, Service);
+    RegistrationsUpdateCheck = 732, "/coffer.v1.Registrations/UpdateCheck", CallRule::Right(Register, Service);
+    RegistrationsList = 733, "/coffer.v1.Registrations/List", CallRule::Right(See, Service);
     WebhookSet = 620, "/coffer.v1.Webhook/Set", WEBHOOK;
     WebhookInspect = 621, "/coffer.v1.Webhook/Inspect", WEBHOOK;
     WebhookTest = 622, "/coffer.v1.Webhook/Test", WEBHOOK;
@@ -288,6 +292,7 @@ calls! {
     ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", CallRule::Managers;
     ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", CallRule::Managers;
     ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", CallRule::Managers;
+    ManagersRestartTtl = 734, "/coffer.v1.Managers/RestartTtl", CallRule::Managers;
     AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", CallRule::Nodes;
     CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", CallRule::AnyPeer;
     CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", CallRule::AnyPeer;

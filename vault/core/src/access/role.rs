@@ -1,4 +1,4 @@
-//! Object kinds, verbs, and the six roles that define which verbs are allowed on each kind. No verb
+//! Object kinds, verbs, and the roles that define which verbs are allowed on each kind. No verb
 //! implies another.
 
 use std::fmt;
@@ -51,7 +51,9 @@ macro_rules! words {
 words!(
     /// An action on an object. `see` shows the object's name and state. `read` shows its value or,
     /// for a service, its command and logs. `use` allows granting the object to a service.
-    Verb, "verb": See "see", Read "read", Use "use", Write "write", Remove "remove"
+    /// `register` allows adding instances to the catalog under a service name.
+    Verb, "verb": See "see", Read "read", Use "use", Write "write", Remove "remove",
+    Register "register"
 );
 
 words!(
@@ -62,8 +64,8 @@ words!(
 
 words!(
     /// A fixed set of rights. Roles are ordered from least to most privileged.
-    Role, "role": Auditor "auditor", Reader "reader", Deployer "deployer", Operator "operator",
-    Developer "developer", Admin "admin"
+    Role, "role": Auditor "auditor", Reader "reader", Registrar "registrar", Deployer "deployer",
+    Operator "operator", Developer "developer", Admin "admin"
 );
 
 impl Kind {
@@ -90,11 +92,12 @@ impl Role {
     pub fn has(self, verb: Verb, kind: Kind) -> bool {
         let [secret, config, service, node, cluster, access, audit, cert] = match self {
             Self::Reader => ["sr", "sr", "", "", "", "", "", ""],
+            Self::Registrar => ["", "", "sg", "", "", "", "", ""],
             Self::Deployer => ["su", "sruwx", "srwx", "s", "s", "", "", "sux"],
             Self::Developer => ["sruwx", "sruwx", "srwx", "s", "s", "", "", "sux"],
             Self::Operator => ["s", "s", "srw", "swx", "s", "", "r", "s"],
             Self::Auditor => ["s", "s", "s", "s", "s", "s", "r", "s"],
-            Self::Admin => ["sruwx", "sruwx", "srwx", "swx", "sw", "sw", "r", "suwx"],
+            Self::Admin => ["sruwx", "sruwx", "srwxg", "swx", "sw", "sw", "r", "suwx"],
         };
         let verbs = match kind {
             Kind::Secret => secret,
@@ -112,6 +115,7 @@ impl Role {
             Verb::Use => &b'u',
             Verb::Write => &b'w',
             Verb::Remove => &b'x',
+            Verb::Register => &b'g',
         })
     }
 

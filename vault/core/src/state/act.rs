@@ -63,6 +63,7 @@ impl State {
             ServiceAction::ReportTasks(node, reports) => {
                 Ok(self.report_tasks(stamp, node, reports))
             }
+            ServiceAction::Registration(action) => self.act_on_registration(stamp, action),
             ServiceAction::ReportVolumes(node, report) => Ok(self.report_volumes(node, *report)),
         }
     }

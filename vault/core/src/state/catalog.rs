@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Stamp, State};
 use crate::access::{Kind, Rights, Verb};
+use crate::catalog::registration::Registration;
 use crate::catalog::{CatalogNode, Check, Health, Instance, labels, listing};
 use crate::id::NodeId;
 use crate::labels::Labels;
@@ -24,14 +25,16 @@ impl State {
         let name = Folded::of(name);
         match self.services.by_name(&name) {
             Some(service) => self.task_instances(service).collect(),
-            None => Vec::new(),
+            None => self.registered_instances(&name),
         }
     }
 
     /// Returns the instances of all services that the caller may see.
     pub fn visible_instances(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
         let services = rights.list(Kind::Service, &self.services, None);
-        services.flat_map(|service| self.task_instances(service))
+        services
+            .flat_map(|service| self.task_instances(service))
+            .chain(self.visible_registered(rights))
     }
 
     /// Returns the tags of each service that has an instance and that the caller may see.
@@ -39,7 +42,7 @@ impl State {
         let services = rights.list(Kind::Service, &self.services, None);
         // All tasks of a service have the same tags.
         let tasks = services.filter_map(|service| self.task_instances(service).next());
-        let mut instances: Vec<_> = tasks.collect();
+        let mut instances: Vec<_> = tasks.chain(self.visible_registered(rights)).collect();
         listing::shrink(&mut instances);
         let mut all = BTreeMap::<_, BTreeSet<_>>::new();
         for instance in instances {
@@ -71,6 +74,20 @@ impl State {
             ([node], _) | ([], [node]) => CatalogNode::of(node),
             _ => None,
         }
+    }
+
+    fn visible_registered(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
+        let names = self.registrations().names().filter(|name| {
+            self.services.by_name(name).is_none()
+                && rights.may(Verb::See, Kind::Service, name.as_str())
+        });
+        names.flat_map(|name| self.registered_instances(name))
+    }
+
+    fn registered_instances(&self, name: &Folded) -> Vec<Instance> {
+        let mut all: Vec<_> = self.registrations().named(name).collect();
+        all.sort_by_key(|&one| (one.agent, &one.spec.id));
+        all.into_iter().map(|one| registered_instance(one)).collect()
     }
 
     fn task_instances(&self, service: &Service) -> impl Iterator<Item = Instance> {
@@ -140,6 +157,26 @@ impl State {
         let is_served = self.cluster().is_some_and(|cluster| cluster.settings.api.has_discovery());
         let service = self.services.get(task.service.object()).filter(|_| is_served);
         service.and_then(|service| labels::drain_ns(&service.spec.labels).ok()).unwrap_or(0)
+    }
+}
+
+fn registered_instance(registration: &Registration) -> Instance {
+    let spec = &registration.spec;
+    let checks = spec.checks.iter().map(|check| Check {
+        id: check.id.clone(),
+        name: check.name.clone(),
+        kind: check.kind(),
+        status: check.status,
+    });
+    Instance {
+        id: spec.id.clone(),
+        service: spec.service.to_string(),
+        node: CatalogNode::at(registration.agent),
+        address: registration.address(),
+        port: spec.port,
+        tags: Arc::clone(&spec.tags),
+        meta: spec.meta.clone(),
+        checks: checks.collect(),
     }
 }
 

@@ -7,6 +7,7 @@
 use super::State;
 use crate::access::PolicyChange;
 use crate::acme::{AcmeAction, ClientStep};
+use crate::catalog::registration::INSTANCES_PER_IDENTITY_MAX;
 use crate::consul_kv::KeyAction;
 use crate::id::ObjectId;
 use crate::kv::KvAction;
@@ -62,6 +63,10 @@ impl State {
             Action::Secret(SecretAction::Trash(change)) => change.ids.len(),
             Action::Secret(SecretAction::Consul(action)) => self.cost_of_keys(action),
             Action::Secret(SecretAction::Copy(..)) => bytes(),
+            // A registration is compared with all of its owner's instances.
+            Action::Service(ServiceAction::Registration(_)) => {
+                INSTANCES_PER_IDENTITY_MAX / ITEMS_PER_UNIT
+            }
             Action::Cert(CertAction::Record(record, _)) => record.request.names.len(),
             Action::Cert(CertAction::Report(_, reports)) => reports.len(),
             Action::Service(ServiceAction::ChangeTasks(changes)) => {

@@ -122,6 +122,7 @@ impl State {
             ServiceAction::Remove(id) => Vec::from_iter(
                 self.services.get(id.object()).map(|known| on_service(Verb::Remove, known)),
             ),
+            ServiceAction::Registration(action) => self.needs_of_registration(action),
             ServiceAction::ChangeTasks(_)
             | ServiceAction::ReportTasks(..)
             | ServiceAction::ReportVolumes(..) => on_cluster(),

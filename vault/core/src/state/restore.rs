@@ -7,6 +7,7 @@ use coffer_pki::issued::Record;
 use super::{Revoked, State};
 use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
+use crate::catalog::registration::Registration;
 use crate::cluster::Cluster;
 use crate::cluster::join_token::Token;
 use crate::cluster::pending_actions::PendingActions;
@@ -112,6 +113,11 @@ impl StateBuilder {
     /// Restores a mount's settings.
     pub fn mount(&mut self, name: MountName, mount: Mount) {
         self.0.mounts.insert(name, mount);
+    }
+
+    /// Restores a registered service instance.
+    pub fn registration(&mut self, instance: Registration) {
+        self.0.registrations.insert(instance);
     }
 
     /// Restores a node.

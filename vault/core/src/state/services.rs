@@ -36,6 +36,7 @@ impl State {
         }
         self.require_certifiable(&service.spec)?;
         let spec = self.resolve_grants(service.spec)?;
+        self.deregister_name(stamp, spec.name.as_str());
         self.put_service(stamp, EventAction::Create, Service { spec, ..service });
         Ok(Outcome::Created(vec![id.object()]))
     }

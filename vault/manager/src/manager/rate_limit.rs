@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::access::{AccessRefusal, RefusalKind};
 use coffer_core::acme::limits::{ACCOUNT_CHANGES, CREATOR_CHANGES, FINAL_CHANGES, KEY_CHANGES};
+use coffer_core::catalog::registration::REGISTRATIONS;
 use coffer_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
@@ -35,6 +36,7 @@ pub enum RateLimitKind {
     AcmeKey,
     AcmeCreator,
     AcmeFinal,
+    Registrations,
 }
 
 impl RateLimitKind {
@@ -55,6 +57,7 @@ impl RateLimitKind {
             Self::AcmeKey => KEY_CHANGES,
             Self::AcmeCreator => CREATOR_CHANGES,
             Self::AcmeFinal => FINAL_CHANGES,
+            Self::Registrations => REGISTRATIONS,
         }
     }
 
@@ -71,6 +74,7 @@ impl RateLimitKind {
             Self::AcmeKey => "changes by the accounts of this ACME key",
             Self::AcmeCreator => "changes through one user's ACME keys",
             Self::AcmeFinal => "attempts at this revocation or deactivation",
+            Self::Registrations => "registrations",
         }
     }
 }

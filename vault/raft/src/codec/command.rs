@@ -31,7 +31,8 @@ use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, acme, audit, backup, consul_kv, delivery, digest_from, digest_to, kv,
-    level_from, level_to, needed, root, rotation, seat, service, token, trash, webhook, workload,
+    level_from, level_to, needed, registration, root, rotation, seat, service, token, trash,
+    webhook, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -167,6 +168,7 @@ fn service_action_to(action: &ServiceAction) -> Stored {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
+        ServiceAction::Registration(it) => Stored::Registration(registration::action_to(it)),
         ServiceAction::ReportVolumes(id, it) => {
             Stored::ReportVolumes(delivery::volumes_to(*id, it))
         }
@@ -359,6 +361,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             let node = NodeId::parse(&reports.node)?;
             Action::Service(ServiceAction::ReportTasks(node, all(reports.reports, report_from)?))
         }
+        Stored::Registration(action) => registration::action_from(action)?,
         Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
         Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(use_key_from(key)?)),

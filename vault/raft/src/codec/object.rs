@@ -32,7 +32,7 @@ use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
     CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, needed, root, token, trash, webhook, workload,
+    level_to, needed, registration, root, token, trash, webhook, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
@@ -80,6 +80,8 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let all = all.chain(workload::parts_of(state.workload()).map(Record::Workload));
     let all = all.chain(acme::parts_of(state.acme()).map(Record::Acme));
     let all = all.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
+    let instances = state.registrations().iter().map(|one| registration::record_to(one));
+    let all = all.chain(instances.map(Record::Registration));
     all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
@@ -149,6 +151,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.volume_report(node, report);
         }
         Record::Service(service) => state.service(service_from(service)?),
+        Record::Registration(one) => state.registration(registration::record_from(one)?),
         Record::Task(task) => state.task(task_from(task)?),
         Record::Request(request) => {
             let id = request.id.as_slice().try_into();

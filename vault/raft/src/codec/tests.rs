@@ -8,6 +8,7 @@ mod cluster;
 mod delivery;
 mod kv;
 mod nodes;
+mod registration;
 mod root;
 mod rotation;
 mod services;

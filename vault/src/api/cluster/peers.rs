@@ -1,7 +1,8 @@
 //! The `Managers` service: the calls between managers other than Raft's.
 
+use coffer_core::catalog::Health;
 use coffer_core::feature::Level;
-use coffer_core::id::ServiceId;
+use coffer_core::id::{ObjectId, ServiceId};
 use coffer_core::limits::HOST_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::manager_list::ListedManager;
@@ -130,6 +131,17 @@ impl Managers for Daemon {
         let published = self.manager()?.publish_audit().await;
         published.map_err(|error| Status::unavailable(coffer_os::error_chain::chain(&error)))?;
         Ok(Response::new(v1::PublishAuditResponse {}))
+    }
+
+    async fn restart_ttl(
+        &self,
+        request: Request<v1::RestartTtlRequest>,
+    ) -> Result<Response<v1::RestartTtlResponse>, Status> {
+        let v1::RestartTtlRequest { serial, id, status } = request.into_inner();
+        let parsed = ObjectId::parse(&serial).ok().zip(Health::parse(&status));
+        let (serial, status) = parsed.ok_or_else(|| Status::invalid_argument("invalid check"))?;
+        self.manager()?.restart_ttl(serial, &id, status)?;
+        Ok(Response::new(v1::RestartTtlResponse {}))
     }
 
     type LogsStream = logs::Chunks;

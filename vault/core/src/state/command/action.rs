@@ -5,6 +5,7 @@ use super::{
     RaiseLevel, Resealed, TaskChange, TaskReport, UpdateObject, UpdateService, UseEpoch,
 };
 use crate::acme::AcmeAction;
+use crate::catalog::registration::RegistrationAction;
 use crate::cluster::join_token::NewToken;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
@@ -91,6 +92,7 @@ pub enum ServiceAction {
     ReportTasks(NodeId, Vec<TaskReport>),
     /// Replaces a node's report of the containers and systemd units that use its volumes.
     ReportVolumes(NodeId, Box<VolumeReport>),
+    Registration(RegistrationAction),
 }
 
 /// A change to a node's record.
@@ -262,7 +264,7 @@ impl ServiceAction {
             }
             // List only killed tasks. A kill is the only task change that a user can request.
             Self::ChangeTasks(changes) => changes.iter().filter_map(TaskChange::killed).collect(),
-            Self::ReportTasks(..) | Self::ReportVolumes(..) => Vec::new(),
+            Self::ReportTasks(..) | Self::ReportVolumes(..) | Self::Registration(_) => Vec::new(),
         }
     }
 }

@@ -1,0 +1,120 @@
+//! The `Registrations` service, with which programs add themselves to the service catalog.
+
+use std::net::IpAddr;
+
+use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
+use coffer_core::catalog::registration::{Owner, Registration, RegistrationAction};
+use coffer_core::id::ObjectId;
+use coffer_manager::RequestContext;
+use coffer_os::entropy;
+use coffer_proto::v1::registrations_server::Registrations;
+use coffer_proto::{spec, v1};
+use coffer_service_spec::instance;
+use tonic::{Request, Response, Status};
+
+use crate::api::convert::request_context;
+use crate::api::errors::OrStatus as _;
+use crate::node::Daemon;
+
+impl Registrations for Daemon {
+    async fn register(
+        &self,
+        request: Request<spec::InstanceSpec>,
+    ) -> Result<Response<v1::RegistrationResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&context, &rights)?;
+        let spec = instance::from_message(request.into_inner()).map_err(invalid)?;
+        let need = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
+        rights.require(&need).or_status()?;
+        let ports = view.state.reserved_ports(&self.own_ports());
+        spec.probes()
+            .try_for_each(|probe| probe.require_allowed(agent, &ports))
+            .map_err(invalid)?;
+        let serial = ObjectId::from_entropy(entropy::random());
+        manager.register(context, view, Registration { serial, owner, agent, spec }).await?;
+        Ok(Response::new(v1::RegistrationResponse {}))
+    }
+
+    async fn deregister(
+        &self,
+        request: Request<v1::DeregisterRequest>,
+    ) -> Result<Response<v1::RegistrationResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&context, &rights)?;
+        let v1::DeregisterRequest { id, node } = request.into_inner();
+        let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
+        let is_selected = |one: &Registration| match node {
+            Some(node) => one.agent == node && may(&rights, Verb::Remove, one),
+            None => one.agent == agent && one.owner == owner,
+        };
+        let all = view.state.registrations().iter();
+        let serials: Vec<_> =
+            all.filter(|one| one.spec.id == id && is_selected(one)).map(|one| one.serial).collect();
+        drop(view);
+        // As in Consul, a program may repeat its own deregistration.
+        if serials.is_empty() && node.is_some() {
+            return Err(Status::not_found(
+                "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's token",
+            ));
+        }
+        for serial in serials {
+            let action = RegistrationAction::Deregister(serial);
+            manager.change_registrations(context.clone(), action).await?;
+        }
+        Ok(Response::new(v1::RegistrationResponse {}))
+    }
+
+    async fn update_check(
+        &self,
+        request: Request<v1::UpdateCheckRequest>,
+    ) -> Result<Response<v1::RegistrationResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
+        let v1::UpdateCheckRequest { id, status } = request.into_inner();
+        let status = instance::parse_status(&status).map_err(invalid)?;
+        let found = view.state.registrations().of_agent(owner.id, agent).find(|one| {
+            one.spec.check(&id).is_some_and(|check| check.probe.is_none())
+                && may(&rights, Verb::Register, one)
+        });
+        let serial = found.map(|one| one.serial).ok_or_else(|| {
+            Status::not_found(format!(
+                "Unknown check ID: {} has no such TTL check at {agent}. Register the service again",
+                owner.name
+            ))
+        })?;
+        drop(view);
+        manager.update_check(serial, &id, status).await?;
+        Ok(Response::new(v1::RegistrationResponse {}))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListRegistrationsRequest>,
+    ) -> Result<Response<v1::ListRegistrationsResponse>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
+        let own = view.state.registrations().of_agent(owner.id, agent);
+        let visible = own.filter(|one| may(&rights, Verb::See, one));
+        let instances = visible.map(|one| instance::to_message(&one.spec)).collect();
+        Ok(Response::new(v1::ListRegistrationsResponse { node: agent.to_string(), instances }))
+    }
+}
+
+/// Returns the caller's identity, and the source address of its connection.
+fn caller(context: &RequestContext, rights: &Rights) -> Result<(Owner, IpAddr), Status> {
+    let owner = rights.identity().map(|one| Owner { id: one.id, name: one.name.clone() });
+    let address = context.actor.as_ref().and_then(|actor| Some(actor.address?.to_canonical()));
+    owner.zip(address).ok_or_else(|| {
+        Status::failed_precondition("instances belong to an identity and an address: use a token")
+    })
+}
+
+fn may(rights: &Rights, verb: Verb, instance: &Registration) -> bool {
+    rights.may(verb, Kind::Service, instance.spec.service.as_str())
+}
+
+fn invalid(error: impl std::error::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
