@@ -26,7 +26,7 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 16] = [
+const PROTO_FILES: [&str; 19] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/kv.proto",
