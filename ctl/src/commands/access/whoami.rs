@@ -134,7 +134,7 @@ fn explanation(
     let (over, names) = match (kind.has_names(), verb) {
         (true, _) => (name, name),
         (false, Verb::See) => ("any names", "PREFIX-*"),
-        (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove) => ("*", "*"),
+        (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove | Verb::Register) => ("*", "*"),
     };
     let subject = if subject.is_empty() { "IDENTITY" } else { subject };
     let granters = answer.granters.iter().map(String::as_str).chain(["root on a manager"]);
