@@ -80,6 +80,7 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
         ("Connect", json!({ "SidecarService": {} }), "Connect"),
         ("Tags", json!(vec![""; 1_000]), "at most 8192 bytes"),
         ("ID", json!("a\nb"), "printable"),
+        ("Address", json!("169.254.169.254"), "invalid Address"),
         ("Port", json!(65_536), "Port"),
     ] {
         register(client, &json!({ "Name": "shop-bad", field: value })).failed(400, error);

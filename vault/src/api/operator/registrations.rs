@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
 use coffer_core::catalog::registration::{Owner, Registration, RegistrationAction};
+use coffer_core::catalog::worker_address;
 use coffer_core::id::ObjectId;
 use coffer_manager::RequestContext;
 use coffer_os::entropy;
@@ -27,6 +28,9 @@ impl Registrations for Daemon {
         let spec = instance::from_message(request.into_inner()).map_err(invalid)?;
         let need = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
         rights.require(&need).or_status()?;
+        worker_address(spec.address.unwrap_or(agent), Some(agent)).ok_or_else(|| {
+            Status::invalid_argument("invalid Address: use one that other machines can reach")
+        })?;
         let ports = view.state.reserved_ports(&self.own_ports());
         spec.probes()
             .try_for_each(|probe| probe.require_allowed(agent, &ports))
