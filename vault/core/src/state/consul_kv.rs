@@ -187,6 +187,8 @@ fn require_index(cas: Option<u64>, index: u64) -> Result<(), Refusal> {
 
 fn require_replaceable(config: &Versioned, number: u32) -> Result<(), AccessRefusal> {
     let name = &config.name;
+    // Changing a template needs more rights than a write of a key checks.
+    check_key_settings(Class::Config, name, config.is_template, VersionLimit::ONE)?;
     if config.canary > 0 {
         return Err(invalid(format!(
             "config '{name}' has a canary in progress. Wait for it, or abort it: coffer config rollback '{name}'"

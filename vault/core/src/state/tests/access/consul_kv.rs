@@ -80,3 +80,13 @@ fn listings_and_recursive_deletes_are_bounded() {
     world.root([delete_tree("0")]);
     assert_eq!(world.state.configs().len(), 1);
 }
+
+#[test]
+fn write_cannot_replace_a_restored_template() {
+    let mut world = World::of(&[]);
+    world.root([put(draft("a", 1))]);
+    let mut config = world.state.configs().get(id_of("a")).unwrap().as_ref().clone();
+    config.is_template = true;
+    world.state.configs.insert(config);
+    assert!(world.apply(None, put(draft("a", 2))).is_err());
+}
