@@ -5,7 +5,8 @@ use std::net::TcpListener;
 use std::thread;
 
 use coffer_tests::consul_api::{self, Client, Reply, token, with_role};
-use coffer_tests::{Hosts, Node, cluster, wait_until};
+use coffer_tests::hosts::Hosts;
+use coffer_tests::{Node, cluster, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::people::as_root;
