@@ -32,6 +32,8 @@ fn tasks_are_listed_until_they_have_drained() {
     let on_node = admin.get(&format!("catalog/node/{node}")).expect(200);
     assert_eq!(&on_node["Services"][service["ID"].as_str().unwrap()], service);
     assert_eq!(admin.get(&format!("health/node/{node}")).expect(200), entry["Checks"]);
+    let checks = admin.get("health/state/any");
+    assert_eq!(checks.json[0]["ModifyIndex"], checks.index());
     check_rights(&manager, &node);
 
     let before = admin.get("health/service/web");
@@ -51,8 +53,10 @@ fn check_rights(manager: &Node, node: &str) {
     for path in ["health/state/any", &format!("catalog/node/{node}")] {
         assert!(!tenant.get(path).expect(200).to_string().contains("\"web\""), "{path}");
     }
+    let before = tenant.get("catalog/services").index();
     as_root(manager, "access grant shop auditor web");
     let index = tenant.get("health/service/WEB").index();
+    assert!(index > before, "a new right changes the lists");
     let mut watcher = tenant.connect().unwrap();
     watcher.start("GET", &format!("health/service/web?index={index}"), b"");
     as_root(manager, "access revoke shop auditor web");

@@ -83,8 +83,15 @@ async fn checks(
     scope: Option<Scope>,
     state: &str,
 ) -> Result<Response, Failure> {
+    let is_everything = scope.is_none();
     let found = instances(request, scope).await?;
-    let of_nodes = found.nodes.iter().map(shapes::node_check);
+    // Traefik reloads only if this list differs, and would miss a change of address or port.
+    let of_nodes = found.nodes.iter().map(shapes::node_check).map(|mut check| {
+        if let Some(fields) = check.as_object_mut().filter(|_| is_everything) {
+            fields.insert("ModifyIndex".to_owned(), found.index.into());
+        }
+        check
+    });
     let all = of_nodes.chain(found.instances.iter().flat_map(shapes::checks));
     let matches = |check: &Value| check.get("Status").is_some_and(|status| status == state);
     Ok(list(found.index, all.filter(|check| state == "any" || matches(check))))

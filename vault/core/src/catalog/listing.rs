@@ -1,28 +1,60 @@
 //! Bounds the size of listings, which repeat a service's tags for each instance and check.
 
+use std::collections::BTreeSet;
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use super::Instance;
 use crate::labels::Labels;
 
-/// The maximum memory for the tags and metadata in one response.
-pub const TAG_BYTES_MAX: usize = 8 << 20;
+/// The maximum memory for the tags and metadata in one response. Exceeding it is not an error,
+/// because a proxy that fails to read one tenant's service stops following all others.
+const TAG_BYTES_MAX: usize = 8 << 20;
 
-/// Returns whether the tags and metadata of all instances fit in one response.
-pub fn fits(instances: &[Instance]) -> bool {
-    instances.iter().map(tag_bytes).try_fold(TAG_BYTES_MAX, usize::checked_sub).is_some()
+/// Keeps the instances that have all of these tags.
+pub fn retain_tagged(instances: &mut Vec<Instance>, tags: &[String]) {
+    let tags: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
+    let matches = per_tag_list(instances, |one| tags.iter().all(|tag| one.has_tag(tag)));
+    let mut matches = matches.into_iter();
+    instances.retain(|_| matches.next() == Some(true));
 }
 
-/// Makes a listing fit by dropping the tags and metadata of the instances that exceed an equal
-/// share. An error would let one tenant hide the services of all others.
+/// Keeps as many instances of one service as fit in a response, preferring healthy ones.
+pub fn truncate(instances: &mut Vec<Instance>) {
+    if count_within(instances, TAG_BYTES_MAX) < instances.len() {
+        instances.sort_by_key(Instance::health);
+        instances.truncate(count_within(instances, TAG_BYTES_MAX));
+    }
+}
+
+/// Makes a listing that is grouped by service fit in a response. Each service loses the tags and
+/// metadata that exceed an equal share.
 pub fn shrink(instances: &mut [Instance]) {
-    if fits(instances) {
+    if count_within(instances, TAG_BYTES_MAX) == instances.len() {
         return;
     }
-    let share = TAG_BYTES_MAX.checked_div(instances.len()).unwrap_or(0);
-    for instance in instances.iter_mut().filter(|instance| tag_bytes(instance) > share) {
-        (instance.tags, instance.meta) = (Arc::default(), Labels::default());
+    let is_same = |a: &Instance, b: &Instance| a.service.eq_ignore_ascii_case(&b.service);
+    let share = TAG_BYTES_MAX.checked_div(instances.chunk_by(is_same).count()).unwrap_or(0);
+    for service in instances.chunk_by_mut(is_same) {
+        let kept = count_within(service, share);
+        for instance in service.iter_mut().skip(kept) {
+            (instance.tags, instance.meta) = (Arc::default(), Labels::default());
+        }
     }
+}
+
+/// Returns how many of the first instances have tags and metadata that fit in `bytes`.
+fn count_within(instances: &[Instance], bytes: usize) -> usize {
+    let sizes = per_tag_list(instances, tag_bytes).into_iter();
+    let fitting = sizes.scan(bytes, |left, size| left.checked_sub(size).map(|rest| *left = rest));
+    fitting.count()
+}
+
+/// Returns a result for each instance, but computes it only once for the tasks of a service, which
+/// share their tags. There may be thousands of both.
+fn per_tag_list<T: Clone>(instances: &[Instance], compute: impl Fn(&Instance) -> T) -> Vec<T> {
+    let runs = instances.chunk_by(|a, b| !a.tags.is_empty() && Arc::ptr_eq(&a.tags, &b.tags));
+    runs.filter_map(|run| Some(repeat_n(compute(run.first()?), run.len()))).flatten().collect()
 }
 
 fn tag_bytes(instance: &Instance) -> usize {

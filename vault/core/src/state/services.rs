@@ -209,9 +209,10 @@ impl State {
         let changes = before.as_ref().and_then(|before| changes_of_service(before, &service));
         if let Some(before) = before {
             self.forget_grants(&before);
-            if (&before.spec.name, &before.spec.labels)
-                != (&service.spec.name, &service.spec.labels)
-            {
+            // A task whose spec is dropped has no known port.
+            let drops_spec = before.former.keys().any(|index| service.task_spec(*index).is_none());
+            let (old, new) = (&before.spec, &service.spec);
+            if drops_spec || old.name != new.name || old.labels != new.labels {
                 self.touch_catalog(stamp, &before);
                 self.touch_catalog(stamp, &service);
             }

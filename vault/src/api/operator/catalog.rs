@@ -43,17 +43,13 @@ impl v1::catalog_server::Catalog for Daemon {
         let (_, view, rights) =
             self.blocking_view(&request, query.blocking, Topic::Catalog, index_of).await?;
         let (nodes, mut instances) = select(&view.state, &rights, query.scope.as_ref());
-        instances.retain(|one| {
-            (!query.only_passing || one.health() == Health::Passing)
-                && query.tags.iter().all(|tag| one.has_tag(tag))
-        });
-        if matches!(query.scope, Some(Scope::Service(_))) && !listing::fits(&instances) {
-            return Err(Status::out_of_range(format!(
-                "the tags of this service's instances exceed {} MiB: shorten its labels or tags",
-                listing::TAG_BYTES_MAX >> 20
-            )));
+        instances.retain(|one| !query.only_passing || one.health() == Health::Passing);
+        listing::retain_tagged(&mut instances, &query.tags);
+        if matches!(query.scope, Some(Scope::Service(_))) {
+            listing::truncate(&mut instances);
+        } else {
+            listing::shrink(&mut instances);
         }
-        listing::shrink(&mut instances);
         Ok(response(&view.state, nodes, instances))
     }
 

@@ -62,8 +62,7 @@ pub(super) fn node_check(node: &CatalogNode) -> Value {
         "Name": "Serf Health Status",
         "Status": node.status,
         "Notes": "",
-        // Traefik watches only checks and tags, and would otherwise miss a change of address.
-        "Output": node.address,
+        "Output": "",
         "ServiceID": "",
         "ServiceName": "",
         "ServiceTags": [],

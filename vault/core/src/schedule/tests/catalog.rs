@@ -137,8 +137,11 @@ fn oversized_tags_do_not_hide_other_services() {
     let mut bench = Bench::with(1, ServiceSpec { replicas: 50, ..large });
     bench.settle(0);
     let mut all = bench.state.instances("web");
-    all[0].tags = ["small".to_owned()].into();
-    assert!(!listing::fits(&all));
+    let mut own = all.clone();
+    own[49].checks[0].status = Health::Passing;
+    listing::truncate(&mut own);
+    assert_eq!((own.len(), own[0].health()), (41, Health::Passing));
+    all[49].service = "other".to_owned();
     listing::shrink(&mut all);
-    assert!(listing::fits(&all) && all[0].has_tag("small"));
+    assert!(all[48].tags.is_empty() && all[49].has_tag("consul.port=80"));
 }
