@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_consul::dns::{self, Catalog, QUERY_BYTES_MAX, Transport};
-use coffer_core::catalog::Health;
 use coffer_core::node::connection_slots::Share;
 use coffer_core::state::State;
 use coffer_os::entropy;
@@ -132,11 +131,7 @@ struct LocalCatalog(State);
 
 impl Catalog for LocalCatalog {
     fn service(&self, name: &str, tag: Option<&str>) -> Vec<SocketAddr> {
-        let instances = self.0.instances(name).into_iter();
-        instances
-            .filter(|it| it.health() != Health::Critical && tag.is_none_or(|tag| it.has_tag(tag)))
-            .map(|it| SocketAddr::new(it.address, it.port))
-            .collect()
+        self.0.healthy_addresses(name, tag)
     }
 
     fn node(&self, name: &str) -> Option<IpAddr> {

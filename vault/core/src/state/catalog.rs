@@ -1,6 +1,7 @@
 //! Computes the catalog from tasks and registrations, and maintains its index.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{Stamp, State};
@@ -27,6 +28,29 @@ impl State {
             Some(service) => self.task_instances(service).collect(),
             None => self.registered_instances(&name),
         }
+    }
+
+    /// Returns the addresses of a service's instances that are not critical and have the tag, if
+    /// one is given. It is much cheaper than `instances`, because anonymous DNS clients call it.
+    pub fn healthy_addresses(&self, name: &str, tag: Option<&str>) -> Vec<SocketAddr> {
+        let name = Folded::of(name);
+        let has = |tags: &[String], tag: &str| tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
+        let Some(service) = self.services.by_name(&name) else {
+            let registered = self.registrations().named(&name);
+            return registered
+                .filter(|one| one.spec.checks.iter().all(|check| check.status != Health::Critical))
+                .filter(|one| tag.is_none_or(|tag| has(&one.spec.tags, tag)))
+                .map(|one| SocketAddr::new(one.address(), one.spec.port))
+                .collect();
+        };
+        if tag.is_some_and(|tag| !has(&labels::tags(&service.spec.labels), tag)) {
+            return Vec::new();
+        }
+        let endpoints = self.tasks.of_service(service.id).filter_map(|task| self.endpoint(task));
+        endpoints
+            .filter(|(.., status)| *status != Health::Critical)
+            .map(|(node, port, _)| SocketAddr::new(node.address, port))
+            .collect()
     }
 
     /// Returns the instances of all services that the caller may see.
