@@ -78,7 +78,7 @@ fn consul_cli_manages_keys_and_services() {
 
 #[test]
 fn py_consul_passes_its_own_kv_suite() {
-    let Some(source) = packages::python_source("py-consul", "1.8.0") else {
+    let Some(source) = packages::python_source("py_consul", "1.8.0") else {
         return skipped("needs py-consul's source from PyPI");
     };
     with_client("py-consul", |shell| {
