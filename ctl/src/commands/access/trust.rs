@@ -180,10 +180,13 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     if args.quiet {
         return Ok(out::line(secret.as_str())?);
     }
+    let usage = match added.line.as_str() {
+        "" => "The API port is off, so use it with Consul's API, as CONSUL_HTTP_TOKEN.".to_owned(),
+        line => format!("The program logs in with:\n\n    coffer login {line} --token-file FILE"),
+    };
     Ok(out::line(format_args!(
-        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\nThe program logs in with:\n\n    coffer login {} --token-file FILE\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{rights}",
+        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\n{usage}\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{rights}",
         secret.as_str(),
-        added.line,
         human::to_the_second(token.until),
         token.id
     ))?)

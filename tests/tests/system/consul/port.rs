@@ -80,6 +80,7 @@ fn consul_port_needs_a_token_and_refuses_unbuilt_features() {
     assert_eq!(bearer.get("status/leader").expect(200), own);
     assert_eq!(anonymous.get(&format!("status/peers?dc=dc1&token={token}")).expect(200)[0], own);
     admin.get("status/leader?token=wrong").expect(403);
+    anonymous.with_header("X-Vault-Token", token).get("status/leader").expect(403);
     admin.get("sys/mounts").failed(404, "does not serve");
 
     for name in ["acquire", "release", "filter", "ns", "partition", "peer", "node-meta"] {

@@ -9,6 +9,8 @@ use zeroize::Zeroizing;
 /// Moves a token from `?token=` or `X-Consul-Token` to the `Authorization` header. If there are
 /// several, they take precedence in that order, as in Consul.
 pub fn normalize_token(head: &mut Parts) {
+    // The daemon shares its token check with Vault's API, which would prefer this header.
+    head.headers.remove("x-vault-token");
     let header = head.headers.remove("x-consul-token").filter(|value| !value.is_empty());
     let from_header = || header.map(|value| Zeroizing::new(value.as_bytes().to_vec()));
     if let Some(token) = take_from_query(&mut head.uri).or_else(from_header) {

@@ -58,7 +58,8 @@ struct Login {
 /// One waiting query.
 pub(super) struct Waiter {
     context: WaitContext,
-    slot: ConnectionSlot,
+    /// Taken at the first wait, so that a query that returns at once evicts no other.
+    slot: Option<ConnectionSlot>,
     topic: watch::Receiver<()>,
     bindings: watch::Receiver<Option<Vec<Binding>>>,
     is_leaderless: watch::Receiver<bool>,
@@ -82,7 +83,7 @@ impl Waiters {
         let login = channels.logins.entry((context.payer, reader.key())).or_insert_with(new);
         login.publish(&rights);
         Waiter {
-            slot: waiters.slots.take(context.payer),
+            slot: None,
             topic: channels.topics.entry(topic).or_default().subscribe(),
             bindings: login.bindings.subscribe(),
             is_leaderless: channels.is_leaderless.subscribe(),
@@ -156,6 +157,7 @@ impl Waiter {
         if let Some(reserved) = &context.reserved {
             reserved.release();
         }
+        let slot = slot.get_or_insert_with(|| context.waiters.slots.take(context.payer));
         let is_serving = slot.run_while_held(async {
             tokio::select! {
                 changed = topic.changed() => changed.is_ok(),

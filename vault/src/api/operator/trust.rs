@@ -134,7 +134,14 @@ pub(super) async fn add_login(
     let action = Action::Access(PolicyChange::Identity(Box::new(change)));
     manager.judge(&context, &action).await?;
     let view = manager.read().await?;
-    let line = login::line(manager, login::addr_of(manager, &view.state, addr)?, None).await?;
+    // Consul's clients never log in, so their tokens do not need the API port.
+    let ports = manager.meters().clients.port_status();
+    let has_only_consul = ports.port.is_none() && ports.consul.is_some();
+    let line = if has_only_consul && token.is_some() && addr.is_empty() {
+        String::new()
+    } else {
+        login::line(manager, login::addr_of(manager, &view.state, addr)?, None).await?
+    };
     Ok(v1::AddLoginResponse {
         index: manager.act_for(context, action).await?.index,
         line,
