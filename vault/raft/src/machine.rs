@@ -252,12 +252,12 @@ impl View {
         matches!(sets.as_slice(), [voters] if voters.contains(&raft_id))
     }
 
-    /// Returns the values whose changes wake watchers: the workload and delivery indexes, the data
-    /// key epochs, the unlock key version, and the pending actions.
-    fn watched(&self) -> ([u64; 2], [Epoch; 3], u32, PendingActions) {
+    /// Returns the values whose changes wake watchers: the workload, delivery and catalog indexes,
+    /// the data key epochs, the unlock key version, and the pending actions.
+    fn watched(&self) -> ([u64; 3], [Epoch; 3], u32, PendingActions) {
         let state = &self.state;
         let epochs = [state.wanted_epoch(), state.epoch(), state.oldest_epoch()];
-        let indexes = [state.workload_index(), state.delivery_index()];
+        let indexes = [state.workload_index(), state.delivery_index(), state.catalog_index()];
         (indexes, epochs, state.lock_version(), state.pending_actions())
     }
 
