@@ -8,8 +8,8 @@ use crate::labels::Labels;
 const PORT: &str = "consul.port";
 const DRAIN: &str = "consul.drain";
 
-/// Traefik applies a new configuration at most every 2 seconds.
-const DRAIN_SECS: u64 = 3;
+/// Traefik applies a new configuration at most every 2 seconds, and a busy machine adds to that.
+const DRAIN_SECS: u64 = 5;
 /// Stays below the time after which `coffer status` reports a task as slow to stop.
 const DRAIN_SECS_MAX: u64 = 20;
 

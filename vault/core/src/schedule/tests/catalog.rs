@@ -40,9 +40,9 @@ fn listed_task_drains_before_its_node_stops_it() {
     let (mut bench, task) = Bench::stopping(&[PORT], "8600");
     assert_eq!(bench.health(), [Health::Critical]);
     assert_eq!(bench.state.healthy_addresses("web", None), []);
-    assert_eq!(bench.settle(3 * SECOND).wake_at, Some(Timestamp::from_nanos(4 * SECOND)));
+    assert_eq!(bench.settle(5 * SECOND).wake_at, Some(Timestamp::from_nanos(6 * SECOND)));
     assert_eq!(bench.assigned_state(task), TaskState::Running);
-    bench.settle(4 * SECOND);
+    bench.settle(6 * SECOND);
     assert_eq!(bench.assigned_state(task), TaskState::Remove);
 }
 
