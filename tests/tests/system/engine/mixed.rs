@@ -1,10 +1,9 @@
 //! Tests a cluster of three managers, a Coffer worker that runs containers, and a stock Docker
 //! Engine. Services must keep running while managers are killed.
 
-use coffer_proto::v1;
 use coffer_tests::engine::Engine;
+use coffer_tests::wire::field;
 use coffer_tests::{Daemon, Node, Run, Wire, cluster, wait_until};
-use prost::Message as _;
 use serde_json::Value;
 
 use super::PORT;
@@ -26,11 +25,11 @@ fn read(engine: &Engine, container: &str) -> String {
     Run::of(docker.args(["exec", container, "cat"]).args(files), b"").stdout
 }
 
-/// Returns the addresses of the nodes in the service catalog.
-fn catalog_addresses(manager: &Node) -> Option<Vec<String>> {
-    let response = Wire::of(manager).call("/coffer.v1.Catalog/Nodes", Vec::new()).ok()?;
-    let nodes = v1::CatalogResponse::decode(response.as_slice()).unwrap().nodes;
-    Some(nodes.into_iter().map(|node| node.address).collect())
+/// Returns whether the service catalog has a node with this address.
+fn is_in_catalog(manager: &Node, address: &str) -> bool {
+    let expected = field(3, address.as_bytes());
+    let response = Wire::of(manager).call("/coffer.v1.Catalog/Nodes", Vec::new());
+    response.is_ok_and(|bytes| bytes.windows(expected.len()).any(|part| part == expected))
 }
 
 #[test]
@@ -77,7 +76,7 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
             })
         });
         wait_until("the catalog has the stock engine's address", || {
-            catalog_addresses(by).is_some_and(|all| all.contains(&stock.address()))
+            is_in_catalog(by, &stock.address())
         });
         daemons[leader] = Some(managers[leader].start());
         wait_until("the restarted manager is a voter again", || cluster::voters(by) == 3);
