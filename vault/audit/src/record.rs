@@ -175,6 +175,10 @@ impl Record {
     /// Splits a change into as many records as it takes to list every object. Truncating the list
     /// would let objects change without a trace.
     pub(super) fn split(mut self) -> Vec<Self> {
+        // Keys are deleted by name or prefix, so their IDs are not in the command.
+        if self.changes_consul_keys() {
+            self.touched.extend(self.removed.iter().map(|one| one.id));
+        }
         let longest = self.removed.iter().map(|one| one.name.len()).fold(1, usize::max);
         let most = (NAMES_BYTES_MAX / longest).clamp(1, OBJECTS_MAX);
         if self.outcome != 0 || self.touched.len() <= most {

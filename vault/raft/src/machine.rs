@@ -286,8 +286,7 @@ impl View {
                 command.action,
                 Action::Secret(SecretAction::EndCanary(_) | SecretAction::Rotation(_))
             );
-        let is_by_name = matches!(command.action, Action::Secret(SecretAction::Consul(_)));
-        let mut touched = if is_asked || is_purge { command.action.objects() } else { Vec::new() };
+        let touched = if is_asked || is_purge { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
         let activates = matches!(
             command.action,
@@ -299,9 +298,6 @@ impl View {
         let author = ended.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
-        if is_by_name && touched.is_empty() {
-            touched.extend(events.iter().map(|event| event.id));
-        }
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());

@@ -2,10 +2,9 @@
 
 use std::{fs, thread};
 
-use coffer_proto::v1;
 use coffer_tests::consul_api::{self, Client, Connection};
+use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
-use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::access::people::{as_root, words};
@@ -94,9 +93,9 @@ fn folder_key_does_not_hide_its_folder(node: &Node, client: &Client) {
     assert_eq!(client.get("kv/app/?keys&separator=/").json, json!(["app/", "app/a", "app/b/"]));
     assert!(as_root(node, "config ls --format {{.Name}}").starts_with("consul/app/\n"));
     as_root(node, "config inspect consul/app/");
-    let request = v1::ListValuesRequest { folder: Some("consul/".into()), ..Default::default() };
-    let listed = Wire::of(node).call("/coffer.v1.Configs/List", request.encode_to_vec()).unwrap();
-    assert_eq!(v1::ListValuesResponse::decode(&listed[..]).unwrap().folders, ["consul/app/"]);
+    // Field 370 is `folder` in the request, and `folders` at the end of the response.
+    let listed = Wire::of(node).call("/coffer.v1.Configs/List", field(370, b"consul/")).unwrap();
+    assert!(listed.ends_with(&field(370, b"consul/app/")));
 }
 
 #[test]
