@@ -84,13 +84,8 @@ impl CatalogNode {
 /// at a cloud's metadata service. Loopback is accepted if the manager is on loopback too.
 pub fn worker_address(reported: IpAddr, manager: Option<IpAddr>) -> Option<IpAddr> {
     let address = reported.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    };
-    let is_local = address.is_loopback() && !manager.is_some_and(|own| own.is_loopback());
-    let is_refused = is_local || is_link_local || address.is_unspecified();
-    (!is_refused).then_some(address)
+    let is_shared_host = address.is_loopback() && manager.is_some_and(|own| own.is_loopback());
+    (is_shared_host || !instance_spec::is_reserved(address)).then_some(address)
 }
 
 /// A task or a registered program that provides a service.

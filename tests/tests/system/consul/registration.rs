@@ -50,6 +50,9 @@ fn instances_belong_to_the_identity_that_registered_them() {
         bank.put(path, "").failed(404, "Unknown");
     }
     succeeded(&register(&bank, &named("bank-db")));
+    let host = admin.get(&format!("catalog/node/{}", listed[0]["Node"].as_str().unwrap()));
+    assert_eq!(host.expect(200)["Services"].as_object().unwrap().len(), 2);
+    bank.get("agent/service/a/1").failed(400, "one instance");
     succeeded(&bank.put("agent/service/deregister/a/1", ""));
     assert_eq!([count(&admin, "shop-db"), count(&admin, "bank-db")], [1, 0]);
     succeeded(&admin.put(&by_node, ""));
@@ -82,6 +85,11 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
         ("Tags", json!(vec![""; 1_000]), "at most 8192 bytes"),
         ("ID", json!("a\nb"), "printable"),
         ("Address", json!("169.254.169.254"), "invalid Address"),
+        ("Address", json!("fd00:ec2::254"), "invalid Address"),
+        ("Tags", json!(["\u{1}".repeat(2_000)]), "at most 8192 bytes"),
+        ("Check", json!({ "TTL": "1s", "Name": "x".repeat(257) }), "at most 256 bytes"),
+        ("Check", json!({ "TTL": "1s", "CheckID": "serfHealth" }), "does not reserve"),
+        ("Check", json!({ "TCP": "10.0.0.1:80", "Interval": "1s" }), "never a loopback"),
         ("Port", json!(65_536), "Port"),
     ] {
         register(client, &json!({ "Name": "shop-bad", field: value })).failed(400, error);
@@ -151,6 +159,7 @@ fn probes_reach_only_the_callers_own_address() {
         ("ok", "HTTP", format!("http://{http}/200"), "critical", "passing"),
         ("busy", "HTTP", format!("http://{http}/429"), "critical", "warning"),
         ("moved", "HTTP", format!("http://{http}/302"), "passing", "critical"),
+        ("chatty", "HTTP", format!("http://{http}/202"), "passing", "critical"),
         ("hung", "HTTP", format!("http://{tcp}"), "passing", "critical"),
         ("open", "TCP", tcp.to_string(), "critical", "passing"),
     ];
@@ -176,6 +185,9 @@ fn respond_with_path_as_status(listener: &TcpListener) {
     for mut stream in listener.incoming().flatten() {
         let line = BufReader::new(&stream).lines().next().and_then(Result::ok).unwrap_or_default();
         let status = line.split(['/', ' ']).nth(2).unwrap_or_default();
+        if status == "202" {
+            stream.write_all(&b"HTTP/1.1 100 Continue\r\n\r\n".repeat(1_500)).ok();
+        }
         write!(stream, "HTTP/1.1 {status} X\r\nLocation: /200\r\nContent-Length: 9\r\n\r\n").ok();
     }
 }

@@ -84,6 +84,10 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         ["maintenance"] | ["service", "maintenance", _] => {
             return Err(Failure::unsupported("maintenance mode", "fail a check, or deregister"));
         }
+        ["service" | "health", ..] => {
+            let hint = "use /v1/agent/services or /v1/health/service/NAME";
+            return Err(Failure::unsupported("looking up one instance on the agent", hint));
+        }
         _ => return Err(Failure::unknown_path()),
     }
     Ok(response::text(StatusCode::OK, ""))

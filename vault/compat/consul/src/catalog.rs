@@ -41,8 +41,13 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         }
         ["catalog", "node", name] => {
             let found = instances(&request, Some(Scope::Node(name.to_owned()))).await?;
-            let services: BTreeMap<_, _> =
-                found.instances.iter().map(|one| (&one.id, shapes::service(one))).collect();
+            let mut services = BTreeMap::new();
+            for (at, one) in found.instances.iter().enumerate() {
+                // Tenants on one host may use the same ID. No ID contains a tab.
+                let is_taken = services.contains_key(&one.id);
+                let key = if is_taken { format!("{}\t{at}", one.id) } else { one.id.clone() };
+                services.insert(key, shapes::service(one));
+            }
             let node = found.nodes.first().map(shapes::node);
             let body = node.map(|node| json!({"Node": node, "Services": services}));
             Ok(response::indexed(found.index, response::json(&body)))

@@ -6,10 +6,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use super::Health;
+use super::listing::json_bytes;
 use crate::labels::Labels;
 use crate::name::ServiceName;
 
 const ID_BYTES_MAX: usize = 256;
+const CHECK_NAME_BYTES_MAX: usize = 256;
 const CHECKS_MAX: usize = 8;
 const INSTANCE_BYTES_MAX: usize = 8 << 10;
 /// The memory overhead of one string.
@@ -31,7 +33,9 @@ pub enum InstanceError {
     TooLarge,
     #[error("a check may only probe the caller's own address, {0}: use that, or a TTL check")]
     ForeignAddress(IpAddr),
-    #[error("a check may not probe a loopback, link-local or reserved address: use a TTL check")]
+    #[error(
+        "a check probes only the caller's own address, and never a loopback, link-local or reserved one: use a TTL check"
+    )]
     ReservedAddress,
     #[error("a check may not probe port {0}, because Coffer uses it: use a TTL check")]
     ReservedPort(u16),
@@ -85,11 +89,18 @@ impl InstanceSpec {
         if self.checks.iter().any(|check| check.period_ms == 0) {
             return Err(InstanceError::Field("check", "a TTL, or HTTP or TCP with an Interval"));
         }
+        // Clients treat these as checks of the whole node, which other tenants may share.
+        if self.checks.iter().any(|it| ["serfHealth", "_node_maintenance"].contains(&&*it.id)) {
+            return Err(InstanceError::Field("CheckID", "an ID that Consul does not reserve"));
+        }
         let names = self.checks.iter().map(|check| &check.name);
+        if names.clone().any(|name| json_bytes(name) > CHECK_NAME_BYTES_MAX) {
+            return Err(InstanceError::Field("check Name", "at most 256 bytes"));
+        }
         let paths = self.probes().filter_map(|probe| probe.path.as_ref());
         let meta = self.meta.as_map().iter().flat_map(|(key, value)| [key, value]);
         let texts = ids().chain(names).chain(paths).chain(meta).chain(self.tags.iter());
-        let bytes: usize = texts.map(|text| text.len().saturating_add(STRING_BYTES)).sum();
+        let bytes: usize = texts.map(|text| json_bytes(text).saturating_add(STRING_BYTES)).sum();
         if bytes > INSTANCE_BYTES_MAX { Err(InstanceError::TooLarge) } else { Ok(self) }
     }
 
@@ -149,14 +160,7 @@ impl Probe {
         reserved_ports: &BTreeSet<u16>,
     ) -> Result<(), InstanceError> {
         let (ip, port) = (self.addr.ip(), self.addr.port());
-        let is_reserved = match ip {
-            IpAddr::V4(ip) => ip.is_link_local() || matches!(ip.octets(), [0 | 255, ..]),
-            // `to_ipv4` covers the unspecified address, and mapped and compatible forms.
-            IpAddr::V6(ip) => {
-                ip.is_unicast_link_local() || ip.to_ipv4().is_some() || ip == METADATA_V6
-            }
-        };
-        if is_reserved || ip.is_loopback() || ip.is_multicast() {
+        if is_reserved(ip) || is_reserved(agent) {
             return Err(InstanceError::ReservedAddress);
         }
         if ip != agent {
@@ -164,6 +168,16 @@ impl Probe {
         }
         if reserved_ports.contains(&port) { Err(InstanceError::ReservedPort(port)) } else { Ok(()) }
     }
+}
+
+/// Returns whether an address is special, or means something else on every host.
+pub(super) fn is_reserved(ip: IpAddr) -> bool {
+    let is_special = match ip {
+        IpAddr::V4(ip) => ip.is_link_local() || matches!(ip.octets(), [0 | 255, ..]),
+        // `to_ipv4` covers the unspecified address, and mapped and compatible forms.
+        IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.to_ipv4().is_some() || ip == METADATA_V6,
+    };
+    is_special || ip.is_loopback() || ip.is_multicast()
 }
 
 impl fmt::Display for Probe {

@@ -59,7 +59,21 @@ fn per_tag_list<T: Clone>(instances: &[Instance], compute: impl Fn(&Instance) ->
 
 fn tag_bytes(instance: &Instance) -> usize {
     const TAG_OVERHEAD_BYTES: usize = 48;
-    let meta = usize::try_from(instance.meta.memory_bytes()).unwrap_or(usize::MAX);
-    let tags = instance.tags.iter().map(|tag| tag.len().saturating_add(TAG_OVERHEAD_BYTES));
-    tags.fold(meta, usize::saturating_add).saturating_mul(instance.checks.len().max(1))
+    let meta = instance.meta.as_map().iter().flat_map(|(key, value)| [key, value]);
+    let sizes = instance
+        .tags
+        .iter()
+        .chain(meta)
+        .map(|text| json_bytes(text).saturating_add(TAG_OVERHEAD_BYTES));
+    sizes.fold(0, usize::saturating_add).saturating_mul(instance.checks.len().max(1))
+}
+
+/// Returns the most that a text can grow to in JSON.
+pub(super) fn json_bytes(text: &str) -> usize {
+    let escaped = |byte| match byte {
+        ..b' ' => 6,
+        b'"' | b'\\' => 2,
+        _ => 1,
+    };
+    text.bytes().map(escaped).sum()
 }

@@ -12,6 +12,7 @@ use coffer_os::simulation::Wire;
 use coffer_raft::View;
 use hyper::header::{CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
+use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -20,6 +21,7 @@ use crate::manager::{CallError, Manager, RequestContext};
 
 /// The resolution of the timers. All changes within this time share one log entry.
 const TICK: Duration = Duration::from_millis(250);
+const RESPONSE_BYTES_MAX: u64 = 32 << 10;
 
 pub struct InstanceChecks {
     own_ports: Vec<u16>,
@@ -81,6 +83,9 @@ async fn run(probe: DueProbe) -> (DueProbe, Health) {
 async fn send(target: &Probe) -> Option<Health> {
     let stream = Wire::connect(target.addr).await.ok()?;
     let Some(path) = &target.path else { return Some(Health::Passing) };
+    // A server could otherwise send interim responses without end.
+    let (reader, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(reader.take(RESPONSE_BYTES_MAX), writer);
     let request = Request::get(path)
         .header(HOST, target.addr.to_string())
         .header(USER_AGENT, "Consul Health Check")
