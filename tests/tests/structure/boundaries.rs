@@ -106,8 +106,12 @@ fn each_program_generates_randomness_in_one_place() {
 
 #[test]
 fn nix_is_used_only_for_calls_that_rustix_lacks() {
-    let allowed = ["vault/os/src/address.rs", "vault/agent/src/volumes/observer.rs"];
+    let allowed = [
+        "vault/os/src/address.rs",
+        "vault/agent/src/volumes/observer.rs",
+        "vault/src/api/dns/datagram.rs",
+    ];
     let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
     let named = named.into_iter().filter(|line| !line.contains("unix::"));
-    assert_none("nix is only for interface addresses and fanotify", named.collect());
+    assert_none("nix is only for interface addresses, fanotify and IP_PKTINFO", named.collect());
 }

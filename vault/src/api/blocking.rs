@@ -87,16 +87,17 @@ impl Daemon {
             let context = context.filter(|_| index > 0);
             let mut waiter = context.map(|context| Waiters::add(context, &reader, topic));
             loop {
-                let waiting = {
-                    let view = reader.manager.consensus().view();
-                    let rights = reader.rights_in(&view.state);
-                    rights.require_login().or_status()?;
-                    let is_unchanged = index_of(&view.state, &rights)? <= index;
-                    match waiter.as_mut().filter(|_| is_unchanged && Instant::now() < deadline) {
-                        Some(waiter) => waiter.woken(),
-                        None => return Ok((reader.manager, view, rights)),
-                    }
+                let view = reader.manager.consensus().view();
+                let rights = reader.rights_in(&view.state);
+                rights.require_login().or_status()?;
+                let must_wait =
+                    index_of(&view.state, &rights)? <= index && Instant::now() < deadline;
+                let waiting = match waiter.as_mut() {
+                    Some(waiter) if must_wait => waiter.woken(),
+                    _ => return Ok((reader.manager, view, rights)),
                 };
+                // A view would keep old state in memory for as long as the query waits.
+                drop((view, rights));
                 timeout_at(deadline, waiting).await.unwrap_or(Ok(()))?;
             }
         }

@@ -73,9 +73,12 @@ impl Server {
                 fields.remove("consul-network-segment");
                 fields.retain(|name, _| !OMITTED.split(' ').any(|omitted| omitted == name));
                 let is_on_node = fields.get("Node").is_some_and(Value::is_string);
-                for (name, field) in fields {
-                    let names_node = is_on_node && ["ID", "Node", "Address"].contains(&&**name);
-                    *field = if names_node { field.is_string().into() } else { field.take() };
+                let names_node =
+                    |name: &str| is_on_node && ["ID", "Node", "Address"].contains(&name);
+                for (_, field) in fields.iter_mut().filter(|(name, _)| names_node(name)) {
+                    *field = field.is_string().into();
+                }
+                for field in fields.values_mut() {
                     self.normalize(field);
                 }
             }

@@ -248,7 +248,8 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         settings.cert_expiry_secs = None;
     }
     let mut changes = changes(given, has_autolock(backend).await, query)?;
-    changes.extend((settings != v1::SwarmSettings::default()).then_some(Change::Set(settings)));
+    changes
+        .extend((settings != v1::SwarmSettings::default()).then(|| Change::Set(settings.into())));
     // Dry-run every change except the first, so that a rejection cannot leave the update half
     // applied. The first change needs no dry run, because nothing has been applied yet if it is
     // rejected.
@@ -263,7 +264,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // must not fail the call. Losing the value is harmless, because a client requests the next
         // rotation by incrementing whatever value is stored.
         let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-        Change::Set(counted).apply(backend, false).await.ok();
+        Change::Set(counted.into()).apply(backend, false).await.ok();
     }
     for change in &changes {
         change.apply(backend, false).await?;
@@ -277,7 +278,7 @@ enum Change {
     Autolock(bool),
     Token(v1::NodeRole),
     UnlockKey,
-    Set(v1::SwarmSettings),
+    Set(Box<v1::SwarmSettings>),
 }
 
 impl Change {
@@ -291,7 +292,7 @@ impl Change {
                 rpc(swarm.update(request)).await.map(drop)
             }
             Self::Set(settings) => {
-                let settings = Some(settings.clone());
+                let settings = Some(v1::SwarmSettings::clone(settings));
                 let request = v1::UpdateSwarmRequest { autolock: None, settings, dry_run };
                 rpc(swarm.update(request)).await.map(drop)
             }

@@ -84,7 +84,7 @@ impl CheckTimers {
                 }
             }
             let bucket =
-                self.reports.entry(owner.id).or_insert(TokenBucket::new(REPORTS, now_secs));
+                self.reports.entry(owner.id).or_insert_with(|| TokenBucket::new(REPORTS, now_secs));
             if !changed.is_empty() && bucket.has_tokens(now_secs) {
                 bucket.take(1);
                 report.changed.append(&mut changed);

@@ -137,7 +137,7 @@ impl State {
         }
         let (activate, canary, label, expected, expires) = (true, 0, None, None, None);
         let version =
-            NewVersion { id, number, sealed, form, activate, canary, label, expected, expires };
+            NewVersion { id, number, sealed, form, activate, canary, label, expires, expected };
         let mut config = self.with_version(stamp, Class::Config, before, version)?;
         config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
         self.put(stamp, Class::Config, vec![config]);

@@ -101,14 +101,14 @@ impl Waiters {
             let newest = manager.consensus().with_state(State::catalog_index);
             self.wake(names.as_ref(), newest != catalog);
             (cursor, catalog) = (EventCursor::after(index), newest);
-            if check_at <= Instant::now() {
+            let is_due = check_at <= Instant::now();
+            if is_due {
                 check_at = Instant::now() + CHECK_INTERVAL;
-                if manager.consensus().raft_status().leader.is_some() {
-                    had_leader_at = Instant::now();
-                }
-                if !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
-                    return;
-                }
+                let leader = manager.consensus().raft_status().leader;
+                had_leader_at = leader.map_or(had_leader_at, |_| Instant::now());
+            }
+            if is_due && !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
+                return;
             }
             tokio::join!(work.end().take(), sleep(PAUSE_MIN));
             timeout_at(check_at, applied.changed()).await.ok();

@@ -99,7 +99,7 @@ async fn get_one(
             *audited.objects.lock() = Vec::from_iter(config.map(|one| one.id));
         }
         rights.require(&need).or_status()?;
-        Ok(config.map_or(state.key_deletion_index().max(1), |one| one.meta.version_index))
+        Ok(config.map_or_else(|| state.key_deletion_index().max(1), |one| one.meta.version_index))
     };
     let (blocking, topic) = (request.get_ref().blocking, Topic::Key(name.to_string()));
     let (manager, view, rights) = daemon.blocking_view(request, blocking, topic, index_in).await?;

@@ -71,7 +71,7 @@ fn instances_and_checks_are_bounded() {
         (0..count).for_each(|n| state.registrations.insert(instance(&owners[n / 500], n, checks)));
         let attempt = |by: usize, n| state.require_registrable(&instance(&owners[by], n, checks));
         assert_eq!(attempt(0, 0), Ok(()), "a replacement at {limit}");
-        let refused = attempt(10, count).and(attempt(0, count)).unwrap_err();
+        let refused = attempt(10, count).and_then(|()| attempt(0, count)).unwrap_err();
         assert!(refused.text.contains(limit), "{refused}");
         assert_eq!(attempt(10, count).is_ok(), count < INSTANCES_MAX, "{limit}");
     }

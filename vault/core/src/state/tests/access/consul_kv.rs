@@ -24,7 +24,7 @@ fn delete_tree(prefix: &str) -> Action {
 #[test]
 fn only_keys_may_end_with_a_slash() {
     assert!(parse_key("a/").is_ok() && SecretName::parse("consul/a/").is_err());
-    assert!(SecretName::parse_stored("secret/a/").is_err());
+    SecretName::parse_stored("secret/a/").unwrap_err();
     for key in ["", "/", "a//", "../secret/a", "a/../", "*"] {
         assert!(parse_key(key).is_err(), "{key}");
     }
