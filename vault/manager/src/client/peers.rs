@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use coffer_core::catalog::Health;
 use coffer_core::health::{Topic, Warning};
-use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::id::{ClusterId, NodeId, ObjectId};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{
     MANAGER_LIST_BYTES_MAX, MANAGERS_LISTED_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
@@ -192,6 +193,18 @@ pub async fn logs(
 ) -> Result<Streaming<v1::LogsChunk>, Status> {
     let channel = dialer.channel(node_id, Lane::Output);
     Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
+}
+
+/// Forwards an update of a TTL check to the leader.
+pub(crate) async fn restart_ttl(
+    dialer: &Dialer,
+    leader: &str,
+    serial: ObjectId,
+    id: &str,
+    status: Health,
+) -> Result<(), Status> {
+    let (serial, id, status) = (serial.to_string(), id.to_owned(), status.as_str().to_owned());
+    client(dialer, leader).restart_ttl(v1::RestartTtlRequest { serial, id, status }).await.map(drop)
 }
 
 /// Returns a client for reading another manager's audit log. It uses the same connection as task

@@ -8,14 +8,12 @@ use coffer_core::catalog::registration::{Registration, RegistrationAction};
 use coffer_core::id::ObjectId;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal, ServiceAction};
-use coffer_proto::v1;
-use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_raft::View;
-use coffer_tls::Lane;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::{CallError, Manager, RateLimitKind, RequestContext};
+use crate::client::peers;
 
 /// How long an update waits for its status to be replicated.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,10 +83,7 @@ impl Manager {
             return self.restart_ttl(serial, id, status);
         }
         let leader = &raft.leader_member().ok_or_else(no_leader)?.node_id;
-        let (serial, id, status) = (serial.to_string(), id.to_owned(), status.as_str().to_owned());
-        let mut client = ManagersClient::new(self.dialer.channel(leader, Lane::Calls));
-        let response = client.restart_ttl(v1::RestartTtlRequest { serial, id, status }).await;
-        response.map(drop).map_err(|_| no_leader())
+        peers::restart_ttl(&self.dialer, leader, serial, id, status).await.map_err(|_| no_leader())
     }
 
     /// Updates a TTL check's timer. Fails unless this manager is the leader.
