@@ -199,3 +199,23 @@ fn killing_all_managers_loses_no_data() {
         assert_eq!(names(&nodes[(round + 1) % 3]), expected);
     }
 }
+
+#[test]
+fn resumed_leader_does_not_report_others_as_down() {
+    let Some(nodes) = cluster::nodes::<3>() else { return };
+    let daemons = cluster::form(&nodes);
+    let old = cluster::leader(&nodes.each_ref());
+    let id = nodes[old].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();
+    let other = &nodes[(old + 1) % 3];
+    daemons[old].signal(Signal::STOP);
+    wait_until("the old leader is down", || cluster::listed(other, &id).starts_with("Down"));
+    let failures = || {
+        let events = other.coffer(&["events", "--since", "0", "--no-follow"]).assert_ok();
+        events.matches("state.new=down").count()
+    };
+    let before = failures();
+    daemons[old].signal(Signal::CONT);
+    wait_until("it is back", || cluster::listed(other, &id).starts_with("Ready"));
+    cluster::wait_for_write(&nodes[old]);
+    assert_eq!(failures(), before);
+}

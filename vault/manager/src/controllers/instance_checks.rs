@@ -67,7 +67,9 @@ impl Controller for InstanceChecks {
             }
             timers.report(&state, now, now_ms)
         });
-        if let Some(report) = report.flatten().map(RegistrationAction::Report) {
+        if let Some(report) = report.flatten().map(RegistrationAction::Report)
+            && manager.consensus().raft_status().leads_majority()
+        {
             manager.change_registrations(RequestContext::default(), report).await?;
         }
         Ok(Next::After(TICK))

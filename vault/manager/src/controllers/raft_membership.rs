@@ -195,6 +195,7 @@ impl RaftMembership {
         });
         let changed: Vec<_> = changed.collect();
         if !changed.is_empty()
+            && standing.leads_majority()
             && let Err(error) = manager.act(Action::Node(NodeAction::Report(changed))).await
         {
             tracing::debug!(%error, "cannot record which managers are down");
