@@ -167,8 +167,10 @@ impl State {
     /// Returns whether a task that gets this desired state keeps running for now, so that clients
     /// of the catalog can stop sending it requests first.
     pub(super) fn must_drain(&self, task: &Task, desired: TaskState) -> bool {
-        let is_passing = || matches!(self.endpoint(task), Some((.., Health::Passing)));
-        desired != TaskState::KILL && self.drain_ns(task) > 0 && (task.is_draining || is_passing())
+        // The node's status does not matter, because a node that is down may return at any moment.
+        let is_running = task.desired == TaskState::Running && task.status.state == task.desired;
+        let is_serving = || is_running && self.endpoint(task).is_some();
+        desired != TaskState::KILL && self.drain_ns(task) > 0 && (task.is_draining || is_serving())
     }
 
     /// Returns when a draining task's node should be told to stop it.

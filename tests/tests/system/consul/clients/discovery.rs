@@ -1,4 +1,4 @@
-//! Traefik and Prometheus follow a service on three workers, over TLS and through a follower.
+//! Traefik and Prometheus follow a service on three hosts, over TLS and through a follower.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +9,7 @@ use coffer_tests::http::{HttpResponse, try_http_get};
 use coffer_tests::node::own_address;
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, cluster, consul_api, programs, wait_until};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::Shell;
@@ -113,7 +114,7 @@ fn fetch_json(addr: &str, path: &str) -> Value {
 
 fn create_service(node: &Node) {
     let flags = "service create -q --name web --replicas-max-per-node 1 --env VERSION=1 \
-        --constraint node.role==worker --label consul.port=8080 --label traefik.enable=true \
+        --label consul.port=8080 --label traefik.enable=true \
         --label traefik.http.routers.web.rule=PathPrefix(`/`) --update-monitor 1s \
         --health-start-period 1m --health-start-interval 1s --health-cmd";
     let check = "bash -c ': </dev/tcp/127.0.0.1/8080'";
@@ -121,30 +122,24 @@ fn create_service(node: &Node) {
     node.coffer(&flags.split(' ').chain(rest).collect::<Vec<_>>()).succeeded();
 }
 
-/// Kills the leader, and restarts it once another manager has taken over.
-fn replace_leader<'a>(managers: &'a [Node], daemons: &mut Vec<Daemon<'a>>) {
-    let mut others: Vec<_> = managers.iter().collect();
+/// Suspends the leader until another manager takes over. Killing it would also kill its task.
+fn replace_leader(nodes: &[Node], daemons: &[Daemon]) {
+    let mut others: Vec<_> = nodes.iter().collect();
     let leader = cluster::leader(&others);
-    let former = others.remove(leader);
-    daemons.remove(leader).kill();
+    others.remove(leader);
+    daemons[leader].signal(Signal::STOP);
     cluster::leader(&others);
-    daemons.insert(leader, former.start());
-    managers.iter().for_each(cluster::wait_for_write);
+    daemons[leader].signal(Signal::CONT);
+    nodes.iter().for_each(cluster::wait_for_write);
 }
 
 #[test]
 fn traefik_and_prometheus_follow_a_changing_service() {
-    let Some(hosts) = Hosts::for_test(6) else { return };
-    let nodes = [0, 1, 2, 3, 4, 5].map(|at| Node::for_test().unwrap().on_host(&hosts, at));
-    // Tasks run only on the workers, because a task that is lost with its node cannot drain.
-    let (managers, workers) = nodes.split_at(3);
-    let node = &managers[1];
+    let Some(hosts) = Hosts::for_test(3) else { return };
+    let nodes = [0, 1, 2].map(|at| Node::for_test().unwrap().on_host(&hosts, at));
+    let node = &nodes[1];
     let Some(path) = programs::install(node.scratch(), &["traefik", "prometheus"]) else { return };
-    let mut daemons = cluster::form(managers);
-    for worker in workers {
-        daemons.push(worker.start());
-        cluster::add_worker(worker, node);
-    }
+    let daemons = cluster::form(&nodes);
     node.coffer(&["swarm", "update", "--consul-addr", "8500"]).succeeded();
     let shell = Shell { node, path, token: consul_api::token(node, "proxy", "auditor", "web") };
     let clients = Clients::start(&shell);
@@ -160,7 +155,7 @@ fn traefik_and_prometheus_follow_a_changing_service() {
         clients.wait_for_routes(3, 2);
     });
     clients.wait_for_metric("count(version==2)", "3");
-    clients.assert_no_failures("leader change", || replace_leader(managers, &mut daemons));
+    clients.assert_no_failures("leader change", || replace_leader(&nodes, &daemons));
     clients.assert_no_failures("scaling down", || {
         node.coffer(&["service", "scale", "web=1"]).succeeded();
         clients.wait_for_routes(1, 2);

@@ -13,13 +13,18 @@ fn labeled(spec: ServiceSpec, pairs: &[(&str, &str)]) -> ServiceSpec {
 const PORT: (&str, &str) = ("consul.port", "80");
 
 impl Bench {
-    /// Runs one task and then scales its service to zero.
-    fn stopping(labels: &[(&str, &str)], dns_addr: &str) -> (Self, TaskId) {
+    fn serving(labels: &[(&str, &str)], dns_addr: &str) -> Self {
         let mut bench = Self::with(1, labeled(spec("web"), labels));
         let mut change = SettingsChange::default();
         change.api.dns = Some(ApiAddr::parse(dns_addr).unwrap());
         bench.apply(0, Action::Cluster(ClusterAction::Configure(change)));
         bench.converge(0);
+        bench
+    }
+
+    /// Runs one task and then scales its service to zero.
+    fn stopping(labels: &[(&str, &str)], dns_addr: &str) -> (Self, TaskId) {
+        let mut bench = Self::serving(labels, dns_addr);
         let task = bench.live()[0];
         bench.update(SECOND, |spec| ServiceSpec { replicas: 0, ..spec });
         bench.settle(SECOND);
@@ -44,6 +49,15 @@ fn listed_task_drains_before_its_node_stops_it() {
     assert_eq!(bench.assigned_state(task), TaskState::Running);
     bench.settle(6 * SECOND);
     assert_eq!(bench.assigned_state(task), TaskState::Remove);
+}
+
+#[test]
+fn task_drains_if_its_node_is_briefly_down() {
+    let mut bench = Bench::serving(&[PORT], "8600");
+    let task = bench.live()[0];
+    bench.set_node_status(0, 0, NodeStatus::Down);
+    bench.settle(SECOND);
+    assert!(bench.state.tasks().get(task).unwrap().is_draining);
 }
 
 #[test]

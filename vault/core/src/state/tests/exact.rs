@@ -239,6 +239,7 @@ fn restored_state_equals_the_original() {
     let mut state = with_all();
     let mut parts = StateBuilder::default();
     parts.clock(state.index(), state.clock(), state.epoch());
+    parts.catalog_index(state.catalog_index());
     parts.epochs(state.wanted_epoch(), state.oldest_epoch());
     parts.pending_actions(state.key_in_use().1, state.pending_actions());
     *parts.policy() = state.policy().clone();
