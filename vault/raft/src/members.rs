@@ -88,13 +88,6 @@ pub enum MemberChangeError {
 }
 
 impl RaftStatus {
-    /// Returns whether this manager is the leader and has recently heard from a majority. A leader
-    /// that was suspended or cut off must not report anything as silent: its report would be
-    /// forwarded to its successor.
-    pub fn leads_majority(&self) -> bool {
-        self.is_leader && self.leader.is_some()
-    }
-
     /// Returns whether this manager is a leader that has not heard from a majority recently.
     pub fn has_lost_quorum(&self) -> bool {
         self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coffer_core::limits::LEADER_SILENT_MS;
-use coffer_tests::cluster::{form, leader, leader_of, nodes, status, text};
+use coffer_tests::cluster::{form, leader, leader_of, listed, nodes, status, text, wait_for_write};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -202,20 +202,20 @@ fn killing_all_managers_loses_no_data() {
 
 #[test]
 fn resumed_leader_does_not_report_others_as_down() {
-    let Some(nodes) = cluster::nodes::<3>() else { return };
-    let daemons = cluster::form(&nodes);
-    let old = cluster::leader(&nodes.each_ref());
+    let Some(nodes) = nodes::<3>() else { return };
+    let daemons = form(&nodes);
+    let old = leader(&nodes.each_ref());
     let id = nodes[old].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();
     let other = &nodes[(old + 1) % 3];
     daemons[old].signal(Signal::STOP);
-    wait_until("the old leader is down", || cluster::listed(other, &id).starts_with("Down"));
+    wait_until("the old leader is down", || listed(other, &id).starts_with("Down"));
     let failures = || {
         let events = other.coffer(&["events", "--since", "0", "--no-follow"]).assert_ok();
         events.matches("state.new=down").count()
     };
     let before = failures();
     daemons[old].signal(Signal::CONT);
-    wait_until("it is back", || cluster::listed(other, &id).starts_with("Ready"));
-    cluster::wait_for_write(&nodes[old]);
+    wait_until("it is back", || listed(other, &id).starts_with("Ready"));
+    wait_for_write(&nodes[old]);
     assert_eq!(failures(), before);
 }

@@ -68,7 +68,9 @@ impl Controller for InstanceChecks {
             timers.report(&state, now, now_ms)
         });
         if let Some(report) = report.flatten().map(RegistrationAction::Report)
-            && manager.consensus().raft_status().leads_majority()
+            && let standing = manager.consensus().raft_status()
+            && standing.is_leader
+            && !standing.has_lost_quorum()
         {
             manager.change_registrations(RequestContext::default(), report).await?;
         }

@@ -439,7 +439,7 @@ fn unknown(id: NodeId) -> CallError {
 
 /// Records changes in node status. Fails only if consensus has stopped.
 async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result<(), ProposeError> {
-    if changed.is_empty() || !manager.consensus().raft_status().leads_majority() {
+    if changed.is_empty() {
         return Ok(());
     }
     for (id, status) in &changed {
