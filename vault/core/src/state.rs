@@ -270,12 +270,11 @@ impl State {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
         let is_by_root = command.actor.is_some() && rights.is_root();
-        let nodes_before = self.nodes.catalog_changes();
         let judged = self.judge_entry(rights, &command.action);
         let acted = judged.and_then(|rights| {
             self.act(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
-        if self.nodes.catalog_changes() != nodes_before {
+        if self.nodes.take_catalog_change() {
             self.catalog_index = index;
         }
         if acted.is_ok() {

@@ -15,7 +15,7 @@ pub(super) struct Members {
     keys: OrdMap<KeyPin, NodeId>,
     /// The memory used by operator-set node labels.
     label_bytes: u64,
-    catalog_changes: u64,
+    has_catalog_change: bool,
 }
 
 impl Members {
@@ -46,17 +46,17 @@ impl Members {
         self.label_bytes
     }
 
-    /// Returns a counter of the changes that show in the catalog. It is not part of snapshots, so
-    /// only differences are meaningful.
-    pub(super) fn catalog_changes(&self) -> u64 {
-        self.catalog_changes
+    /// Returns whether a change since the last call shows in the catalog. Snapshots do not store
+    /// this, so it must be taken before the next command.
+    pub(super) fn take_catalog_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_catalog_change)
     }
 
     /// Inserts a record, replacing any existing one for the same node.
     pub(super) fn insert(&mut self, node: Node) {
         let listed = |node: &Node| (CatalogNode::of(node), node.has_confirmed_hostname());
         if self.get(&node.id).is_none_or(|before| listed(before) != listed(&node)) {
-            self.catalog_changes = self.catalog_changes.wrapping_add(1);
+            self.has_catalog_change = true;
         }
         self.forget_keys(node.id);
         for pin in &node.pins {
@@ -68,7 +68,7 @@ impl Members {
     }
 
     pub(super) fn remove(&mut self, id: &NodeId) {
-        self.catalog_changes = self.catalog_changes.wrapping_add(1);
+        self.has_catalog_change = true;
         self.forget_keys(*id);
         let before = self.records.remove(id);
         self.forget_labels(before);

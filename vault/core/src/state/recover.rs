@@ -29,6 +29,8 @@ impl State {
         self.workload_mut().holdings.clear();
         self.reset_webhook();
         self.nodes.insert(Node { meta, ..node });
+        self.nodes.take_catalog_change();
+        self.catalog_index = self.index;
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());
         let tasks = jobs.flat_map(|job| before.of_service(job.id));

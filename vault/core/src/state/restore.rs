@@ -186,7 +186,8 @@ impl StateBuilder {
     }
 
     /// Returns the restored state.
-    pub fn finish(self) -> State {
+    pub fn finish(mut self) -> State {
+        self.0.nodes.take_catalog_change();
         self.0
     }
 }
