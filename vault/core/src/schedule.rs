@@ -140,7 +140,9 @@ impl<'a> Planner<'a> {
     fn service(&mut self, service: &'a Arc<Service>) {
         let slots = self.slots(service);
         let live = slots.iter().flat_map(Slot::live);
-        let mut own = Load::of(live.map(|task| task.node));
+        // A surplus task that still serves requests holds its node's port.
+        let surplus = self.listed(service).filter(|task| task.slot > service.spec.replicas);
+        let mut own = Load::of(live.chain(surplus).map(|task| task.node));
         if service.spec.is_job() {
             return self.job(service, &slots, &mut own);
         }
@@ -188,6 +190,7 @@ impl<'a> Planner<'a> {
         } else {
             places.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
+        let spare = self.spare(service);
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
             // Keep a global job's tasks even if their node is unavailable. Otherwise, the job would
@@ -200,7 +203,7 @@ impl<'a> Planner<'a> {
                 tasks.push(task);
             } else if spec.is_global() && task.slot == 0 && stays() {
                 places.insert((0, node), vec![task]);
-            } else {
+            } else if spare != Some(task.id) {
                 self.discard(task);
             }
         }
@@ -209,6 +212,28 @@ impl<'a> Planner<'a> {
             Slot { number, node, tasks }
         });
         slots.collect()
+    }
+
+    /// Returns the tasks to which clients of the catalog may be sending requests.
+    fn listed(&self, service: &Service) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        let state = self.state;
+        state.tasks().of_service(service.id).filter(move |task| {
+            !task.status.state.has_ended() && state.must_drain(task, TaskState::Remove)
+        })
+    }
+
+    /// Returns a surplus task to keep for now. Scaling down keeps the first slots, which would cause
+    /// an outage while all of their tasks are being replaced.
+    fn spare(&mut self, service: &Service) -> Option<TaskId> {
+        const KEEP_NS: u64 = 30_000_000_000;
+        let until = service.meta.updated_at.plus(KEEP_NS);
+        if service.spec.replicas == 0 || self.now >= until {
+            return None;
+        }
+        let first = self.listed(service).filter(|it| !it.is_draining).min_by_key(|it| it.slot);
+        let spare = first.filter(|task| task.slot > service.spec.replicas)?;
+        self.wake(until);
+        Some(spare.id)
     }
 
     fn eligibility_for(&self, service: &Service, node: NodeId) -> NodeEligibility {

@@ -166,7 +166,7 @@ impl State {
 
     /// Returns whether a task that gets this desired state keeps running for now, so that clients
     /// of the catalog can stop sending it requests first.
-    pub(super) fn must_drain(&self, task: &Task, desired: TaskState) -> bool {
+    pub(crate) fn must_drain(&self, task: &Task, desired: TaskState) -> bool {
         // The node's status does not matter, because a node that is down may return at any moment.
         let is_running = task.desired == TaskState::Running && task.status.state == task.desired;
         let is_serving = || is_running && self.endpoint(task).is_some();

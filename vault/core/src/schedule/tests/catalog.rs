@@ -61,6 +61,20 @@ fn task_drains_if_its_node_is_briefly_down() {
 }
 
 #[test]
+fn scaling_down_keeps_the_last_serving_task_briefly() {
+    let mut bench = Bench::serving(&[PORT], "8600");
+    let stop = vec![TaskChange::Desire(bench.live()[0], TaskState::Shutdown)];
+    bench.update(0, |spec| ServiceSpec { replicas: 3, ..spec });
+    bench.converge(0);
+    bench.apply(0, Action::Service(ServiceAction::ChangeTasks(stop)));
+    bench.update(SECOND, |spec| ServiceSpec { replicas: 1, ..spec });
+    for (secs, passing) in [(1, 1), (30, 1), (31, 0)] {
+        bench.settle(secs * SECOND);
+        assert_eq!(bench.state.healthy_addresses("web", None).len(), passing, "{secs} s");
+    }
+}
+
+#[test]
 fn unlisted_and_killed_tasks_do_not_drain() {
     for (labels, addr) in
         [(&[][..], "8600"), (&[PORT], "none"), (&[PORT, ("consul.drain", "0s")], "8600")]
