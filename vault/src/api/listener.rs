@@ -48,8 +48,11 @@ const GREETING_BYTES: usize = 24 + 9;
 const PREFACE: &[u8] = b"PRI";
 /// The maximum size of an HTTP/1 client's greeting, which is the headers of its first request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// How long a connection may take to send its greeting before it is closed to free its slot.
-const GREETING_DEADLINE: Duration = Duration::from_secs(5);
+/// How long a remote peer may take to send its greeting.
+const REMOTE_GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a local peer, which can stall on an overloaded host. A silent peer cannot lock
+/// others out in this time, because new connections evict old ones.
+const LOCAL_GREETING_TIMEOUT: Duration = Duration::from_mins(1);
 /// The capacity of the queue to a gRPC server, which normally takes connections immediately.
 const SERVER_QUEUE_MAX: usize = 16;
 /// How often to check whether an HTTP/1 client has disconnected. Its slot stays occupied until
@@ -237,9 +240,11 @@ impl Connection {
     /// Reads the greeting and returns whether the peer uses HTTP/2. Returns `None` on a timeout or
     /// if the slot is lost.
     pub(super) async fn greeting(&mut self) -> Option<bool> {
-        let Self { stream, peeked: said, slot: place, .. } = self;
-        let greeting = timeout(GREETING_DEADLINE, greeting(stream, said));
-        let greeted = match place {
+        let Self { stream, peer, peeked, slot, .. } = self;
+        let is_remote = peer.proof.is_some();
+        let limit = if is_remote { REMOTE_GREETING_TIMEOUT } else { LOCAL_GREETING_TIMEOUT };
+        let greeting = timeout(limit, greeting(stream, peeked));
+        let greeted = match slot {
             Some(slot) => slot.run_while_held(greeting).await.ok()?,
             None => greeting.await,
         };
@@ -390,6 +395,17 @@ mod tests {
     use futures_util::future::poll_immediate;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_local_connection_times_out() {
+        let folder = coffer_testkit::folder();
+        let path = folder.path().join("socket");
+        let socket = UnixListener::bind(&path).unwrap();
+        let (slots, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(1)));
+        let _client = UnixStream::connect(&path).await.unwrap();
+        let mut connection = accept(&socket, &slots, &open, |_| Handle::current()).await;
+        assert_eq!(timeout(2 * LOCAL_GREETING_TIMEOUT, connection.greeting()).await, Ok(None));
+    }
 
     // Covers case 53 in docs/attacks.md.
     #[tokio::test]

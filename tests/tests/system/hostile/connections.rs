@@ -15,8 +15,7 @@ use super::{assert_still_serving, kib};
 
 /// A number of connections that exceeds the daemon's limit.
 const TOO_MANY: usize = 1_100;
-/// The environment variable that overrides the connection count. Each connection then waits for a
-/// free slot.
+/// The environment variable that overrides the connection count.
 const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
 
 /// A function that generates the next frames of a flood, given the number already sent.
@@ -119,19 +118,12 @@ fn idle_connections_are_evicted_for_active_clients() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmRSS");
+    raise_descriptor_limit(4_096);
     let mut silent = Vec::new();
     let mut slow = None;
     let storm = std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
     for count in 0..storm.unwrap_or(TOO_MANY) {
-        let connection = match connect_nonblocking(&node) {
-            Ok(connection) => connection,
-            Err(_) if storm.is_some() => {
-                wait_for("a free connection slot", || connect_nonblocking(&node).ok())
-            }
-            // There are enough connections once the backlog is full or the test runs out of
-            // descriptors.
-            Err(_) => break,
-        };
+        let connection = wait_for("room in the backlog", || connect_nonblocking(&node).ok());
         match count % 3 {
             1 => (&connection).write_all(&PREFACE[..10]).unwrap(),
             2 => (&connection).write_all(b"GET /info HTTP/1.1\r\nHost: x\r\n").unwrap(),
@@ -159,6 +151,19 @@ fn idle_connections_are_evicted_for_active_clients() {
     let taken = kib(&daemon, "VmRSS").saturating_sub(before);
     assert!(taken < 64 << 10, "{taken} KiB");
     drop(silent);
+    daemon.stop();
+}
+
+/// On an overloaded host, a client may not be scheduled for seconds after it connects.
+#[test]
+fn local_client_may_stall_before_its_first_request() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start();
+    let mut connection = UnixStream::connect(node.socket()).unwrap();
+    connection.set_read_timeout(Some(Duration::from_secs(8))).unwrap();
+    connection.read(&mut [0]).expect_err("the connection stays open");
+    connection.write_all(b"GET /_ping HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+    assert!(read_until_closed(connection).starts_with(b"HTTP/1.1 200"));
     daemon.stop();
 }
 
