@@ -15,7 +15,7 @@ use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
 use crate::args::UpdateSwarmArgs;
 use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped, WipingCodec};
-use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES};
+use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES, KEY_DERIVATION_DEADLINE};
 
 /// The credential that decrypts a backup: an age identity (private key) or a passphrase. Only one
 /// of the two is set.
@@ -114,6 +114,7 @@ impl Client {
         mut passphrase: Zeroizing<Vec<u8>>,
         stale: bool,
     ) -> Result<(BackupHeader, BackupBytes), CallError> {
+        let has_passphrase = !passphrase.is_empty();
         let passphrase = std::mem::take(&mut *passphrase);
         let request = Wiped(v1::SaveBackupRequest { recipients, passphrase, stale });
         let path = PathAndQuery::from_static("/coffer.v1.Backup/Save");
@@ -125,6 +126,9 @@ impl Client {
         };
         let mut answers = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
         let first = answers.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
+        if has_passphrase {
+            answers = answers.with_min_timeout(KEY_DERIVATION_DEADLINE);
+        }
         Ok((header(first.header)?, BackupBytes(answers)))
     }
 

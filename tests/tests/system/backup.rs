@@ -4,8 +4,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
 
 use coffer_tests::{Node, Run, binaries, wait_until};
+use rustix::process::Signal;
+
+use crate::hostile::kib;
 
 /// Throwaway age keys, used only by tests.
 pub(crate) const IDENTITY: &str =
@@ -227,6 +232,26 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     two.stop();
     three.stop();
     one.stop();
+}
+
+/// Deriving a key from a passphrase is slow by design, and far slower on an overloaded host.
+#[test]
+fn save_waits_for_a_slow_key_derivation() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let pass = file(&node, "pass.txt", b"a passphrase of some length\n");
+    let path = text(&node.scratch().path("cluster.age"));
+    let before = kib(&daemon, "VmHWM");
+    let mut save = node.coffer_command(&["backup", "save", "--passphrase-file", &pass, &path]);
+    let save = save.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_until("scrypt is running", || kib(&daemon, "VmHWM") > before + (64 << 10));
+    // Pause the daemon for longer than the client's default timeout.
+    daemon.signal(Signal::STOP);
+    std::thread::sleep(Duration::from_secs(32));
+    daemon.signal(Signal::CONT);
+    let output = save.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    daemon.stop();
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::fs;
 use coffer_tests::{Daemon, Node};
 
 /// Returns a field of `/proc/PID/status`, in KiB.
-fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
+pub(crate) fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
     let line =
         status.lines().find_map(|line| line.strip_prefix(field)).expect("the field is present");
