@@ -178,6 +178,8 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     }
     let scratch = Scratch::new();
     let (root, package) = (host(&scratch), package(&scratch));
+    let files = Run::of(Command::new("dpkg-deb").args(["--contents", &package]), b"").assert_ok();
+    assert!(files.contains("usr/share/doc/coffer/changelog.gz"), "{files}");
     let install = || dpkg(&scratch, &["--install", &package], &[]).1;
     let has_group = || fs::read_to_string(root.join("etc/group")).unwrap().contains("coffer:");
     assert_eq!(install(), ["start"]);
