@@ -260,7 +260,7 @@ pub(crate) enum SwarmCommand {
     JoinToken(JoinTokenArgs),
     /// Leave the swarm
     #[command(
-        after_help = "Deletes this node's cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer swarm leave --force"
+        after_help = "Stops this node's tasks, empties its volumes (even those that containers are using) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer swarm leave --force"
     )]
     Leave {
         /// Leave even if this node is a manager
