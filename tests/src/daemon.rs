@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{
+    Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open,
+};
 
 use crate::node::Node;
 use crate::processes::{self, Process};
@@ -122,6 +125,20 @@ impl<'a> Daemon<'a> {
     /// Sends the daemon a signal, if it is still running.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).ok();
+    }
+
+    /// Duplicates the daemon's TCP connections into this process. Needs root.
+    pub fn tcp_connections(&self) -> Vec<TcpStream> {
+        let pid = self.pid();
+        let process = pid.try_into().ok().and_then(Pid::from_raw).expect("the PID is valid");
+        let process = pidfd_open(process, PidfdFlags::empty()).expect("the daemon exists");
+        let entries = fs::read_dir(format!("/proc/{pid}/fd")).expect("the daemon exists");
+        entries
+            .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+            .filter_map(|number| pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok())
+            .map(TcpStream::from)
+            .filter(|connection| connection.peer_addr().is_ok())
+            .collect()
     }
 
     /// Returns the standard error output of this daemon and the node's earlier ones.

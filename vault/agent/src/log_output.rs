@@ -21,14 +21,8 @@ use super::{LogLine, Logs, Range, TaskSelection, Work};
 /// responding node.
 const LINES_WAITING_MAX: usize = 8;
 
-/// Serves log subscriptions until the session ends.
-pub(crate) async fn serve(channel: Channel, logs: Logs, works: watch::Receiver<Arc<Work>>) {
-    if let Err(status) = listen(channel, &logs, &works).await {
-        tracing::debug!(error = status.message(), "cannot receive log subscriptions");
-    }
-}
-
-async fn listen(
+/// Serves log subscriptions until the connection closes.
+pub(crate) async fn serve(
     channel: Channel,
     logs: &Logs,
     works: &watch::Receiver<Arc<Work>>,

@@ -1,9 +1,11 @@
 //! Tests tasks on workers. They receive their secrets, follow rotations and keep running without a
 //! manager, and any manager can serve their logs.
 
-use coffer_tests::cluster::{form, id, join, leader_of, nodes, status, token, wait_listed};
+use std::net::Shutdown;
+
+use coffer_tests::cluster::{form, id, join, leader, leader_of, nodes, status, token, wait_listed};
 use coffer_tests::processes::first_with_argument;
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Impostor, Node, wait_for, wait_until};
 use serde_json::Value;
 
 /// A script that prints the secret whenever it changes.
@@ -120,10 +122,63 @@ fn any_manager_serves_logs_from_all_nodes() {
     }
     // Incomplete logs must be reported as incomplete.
     worker.kill();
-    let half = nodes[0].coffer(&["service", "logs", "web"]);
-    assert_eq!(half.code, Some(1), "{half:?}");
-    assert!(half.stderr.contains("missing because they are unreachable"), "{half:?}");
+    for node in &nodes[..3] {
+        let half = node.coffer(&["service", "logs", "web"]);
+        assert_eq!(half.code, Some(1), "{half:?}");
+        let errors = half.stderr.matches("missing because they are unreachable");
+        assert_eq!(errors.count(), 1, "{half:?}");
+    }
     drop(daemons.drain(..));
+}
+
+#[test]
+fn worker_reopens_its_output_connection_within_a_session() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
+    let Some([first, worker]) = nodes::<2>() else { return };
+    let (_manager, daemon) = (first.start_cluster(), worker.start());
+    join_as_worker(&worker, &first);
+    first.secret("pw", b"one");
+    let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
+    let command =
+        ["--secret", "pw", "--", "sh", "-c", "cat /run/secrets/pw; echo; exec sleep 1000"];
+    first.coffer(&[&create[..], &command].concat()).assert_ok();
+    let wait_for_output = || {
+        wait_until("the worker's logs arrive", || lines(&first, "| one") == 1);
+        wait_until("the worker's secret opens arrive", || {
+            first.coffer(&["audit", "--log", "opens"]).stdout.contains("service/web")
+        });
+    };
+    wait_for_output();
+    // The two connections look alike, so cut each in turn until the session survives.
+    let sessions = || daemon.log().matches("opened a session").count();
+    for attempt in 0.. {
+        let connections = wait_for("exactly two connections", || {
+            Some(daemon.tcp_connections()).filter(|connections| connections.len() == 2)
+        });
+        let before = sessions();
+        connections[(attempt + 1) % 2].shutdown(Shutdown::Both).unwrap();
+        drop(connections);
+        wait_for_output();
+        if sessions() == before {
+            break;
+        }
+        assert!(attempt < 20, "the session never survived");
+    }
+    daemon.stop();
+}
+
+#[test]
+fn follower_rejects_a_log_listener() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let mut daemons = form(&nodes);
+    let at = leader(&nodes.each_ref());
+    // Otherwise the follower would forward the connection.
+    daemons.remove(at).kill();
+    let path = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
+    let response = Impostor::of(&nodes[at]).first_response(&nodes[1 - at], path, Vec::new());
+    assert_eq!(response.unwrap_err().message(), "this manager is not the leader");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! One machine under test: its daemon, the commands that run on it, and what the operator knows
 //! about it.
 
+use std::net::Shutdown;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -9,10 +10,7 @@ use std::{fs, thread};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::diskkey::{self, DiskKey};
 use coffer_tests::{Daemon, Node, Run};
-use rustix::net::{AddressFamily, Shutdown, getpeername, shutdown};
-use rustix::process::{
-    Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open,
-};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 const WORKER_THREADS: &str = "8";
@@ -111,22 +109,10 @@ impl<'a> Machine<'a> {
         self.id = None;
     }
 
-    /// Shuts down all of the daemon's TCP connections by duplicating its socket descriptors into
-    /// this process.
+    /// Shuts down all of the daemon's TCP connections.
     pub fn reset_connections(&self) {
-        let Some(pid) = self.daemon.as_ref().map(Daemon::pid) else { return };
-        let process = Pid::from_raw(pid.try_into().unwrap()).unwrap();
-        let process = pidfd_open(process, PidfdFlags::empty()).unwrap();
-        let entries = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
-        let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        for number in numbers {
-            let Ok(copy) = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) else {
-                continue;
-            };
-            let peer = getpeername(&copy).ok().flatten();
-            if peer.is_some_and(|peer| peer.address_family() == AddressFamily::INET) {
-                shutdown(&copy, Shutdown::Both).ok();
-            }
+        for connection in self.daemon.iter().flat_map(Daemon::tcp_connections) {
+            connection.shutdown(Shutdown::Both).ok();
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
+use tonic::transport::Channel;
 
 use super::assigned::ReceivedAssignments;
 use super::{SessionStatus, Worker, WorkerError};
@@ -220,13 +221,8 @@ async fn run_session(
     control: &mut watch::Receiver<WorkerControl>,
 ) -> Result<SessionOutcome, SessionError> {
     let mut renewed = worker.renewed.subscribe();
-    let client = worker.client().map_err(WorkerError::from)?;
-    let dialling = dial_once(client, &peer.addr, LEADER);
     let channel = tokio::select! {
-        dialled = dialling => dialled.map_err(|error| SessionError::Dial {
-            addr: peer.addr.clone(),
-            text: coffer_os::error_chain::chain(&error),
-        })?,
+        channel = dial_leader(worker, &peer.addr) => channel?,
         _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
@@ -244,7 +240,7 @@ async fn run_session(
     let _reporter_guard = ReporterGuard::begin(worker, session.reporter());
     // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
-    output.spawn(serve_output(Arc::clone(worker), peer.addr.clone(), info.clone()));
+    output.spawn(keep_output_connection(Arc::clone(worker), peer.addr.clone(), info.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
@@ -286,31 +282,35 @@ async fn run_session(
 }
 
 /// Serves task output and the log of secret opens on a separate connection, so that a slow reader
-/// does not block the session.
-async fn serve_output(
-    worker: Arc<Worker>,
-    addr: String,
-    WorkerInfo { opens, logs, .. }: WorkerInfo,
-) {
-    let Ok(client) = worker.client() else { return };
-    match dial_once(client, &addr, LEADER).await {
-        Ok(channel) => {
-            let works = worker.assigned.works();
-            let output = crate::log_output::serve(channel.clone(), logs, works);
-            if let ((), Err(status)) =
-                tokio::join!(output, coffer_manager::client::audit::serve(channel, opens))
-            {
-                tracing::debug!(
-                    error = status.message(),
-                    "cannot send this node's secret opens to the managers"
-                );
-            }
-        }
-        Err(error) => {
+/// does not block the session. That connection can fail on its own, so it is reopened until the
+/// session ends.
+async fn keep_output_connection(worker: Arc<Worker>, addr: String, info: WorkerInfo) {
+    let mut pause = SESSION_RETRY_FIRST;
+    loop {
+        if let Err(error) = serve_output(&worker, &addr, &info).await {
             let error = coffer_os::error_chain::chain(&error);
-            tracing::debug!(error, "cannot send this node's task output to the managers");
+            tracing::debug!(error, "cannot send task output and secret opens to the managers");
         }
+        sleep(pause).await;
+        pause = (pause * 2).min(SESSION_RETRY_MAX);
     }
+}
+
+async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<(), SessionError> {
+    let (channel, works) = (dial_leader(worker, addr).await?, worker.assigned.works());
+    Ok(tokio::select! {
+        ended = crate::log_output::serve(channel.clone(), &info.logs, &works) => ended,
+        ended = coffer_manager::client::audit::serve(channel, info.opens.clone()) => ended,
+    }?)
+}
+
+/// Connects to the leader through the manager at `addr`.
+async fn dial_leader(worker: &Worker, addr: &str) -> Result<Channel, SessionError> {
+    let client = worker.client().map_err(WorkerError::from)?;
+    dial_once(client, addr, LEADER).await.map_err(|error| SessionError::Dial {
+        addr: addr.to_owned(),
+        text: coffer_os::error_chain::chain(&error),
+    })
 }
 
 /// A guard that enables task status reports until it is dropped.

@@ -19,7 +19,7 @@ use super::callers::caller;
 use crate::api::operator::audit_scan::scan;
 use crate::node::Daemon;
 
-/// The timeout for one page. A worker that exceeds it gets no more requests in its session.
+/// The timeout for one page. A worker that exceeds it has to connect again.
 const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
 
 type PageRequests = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;

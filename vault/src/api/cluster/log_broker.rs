@@ -65,6 +65,11 @@ impl LogBroker for Daemon {
         &self,
         request: Request<swarmkit::ListenSubscriptionsRequest>,
     ) -> Result<Response<Self::ListenSubscriptionsStream>, Status> {
+        // A follower that cannot forward a connection serves it itself. Queries go only to the
+        // leader, so the node must connect again.
+        if !self.manager()?.consensus().raft_status().is_leader {
+            return Err(Status::unavailable("this manager is not the leader"));
+        }
         let listening = self.broker.listen(caller(&request)?);
         let words = stream::unfold(listening, async |mut listening: LogListener| {
             let word = listening.next().await?;

@@ -34,6 +34,8 @@ const WORKER_LOGS_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between scans of a service's tasks, however often the state changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
+/// The start of the error that lists the nodes whose logs are missing.
+const MISSING_NODES: &str = "logs from these nodes are missing because they are unreachable: ";
 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
@@ -98,8 +100,7 @@ pub(in crate::api) fn from_this_manager(
 async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let message =
-            format!("logs from these nodes are missing because they are unreachable: {nodes}");
+        let message = format!("{MISSING_NODES}{nodes}");
         // The client may have disconnected.
         chunks.send(Err(Status::unavailable(message))).await.ok();
     }
@@ -154,10 +155,11 @@ async fn stream_remote(
             return Vec::new();
         }
         if !range.follow {
-            return failed
-                .map(|status| format!("{} ({})", node.hostname, status.message()))
-                .into_iter()
-                .collect();
+            let missing = failed.map(|status| match status.message().strip_prefix(MISSING_NODES) {
+                Some(workers) => workers.to_owned(),
+                None => format!("{} ({})", node.hostname, status.message()),
+            });
+            return missing.into_iter().collect();
         }
         tokio::select! {
             () = sleep(RETRY_DELAY) => {}
