@@ -50,6 +50,8 @@ pub struct Impostor {
     /// Open connections, by address and by whether they use the peer link.
     channels: Mutex<BTreeMap<(String, bool), Channel>>,
     uses_key_only: bool,
+    /// The TLS server name for calls that authenticate with the certificate.
+    server_name: &'static str,
     runtime: Runtime,
 }
 
@@ -157,8 +159,8 @@ impl Impostor {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
-        let channels = Mutex::default();
-        Self { own: membership(node), tls, channels, uses_key_only: false, runtime }
+        let (channels, server_name) = (Mutex::default(), "swarm-manager");
+        Self { own: membership(node), tls, channels, uses_key_only: false, server_name, runtime }
     }
 
     /// Sets the peer key that authenticates calls between managers.
@@ -172,6 +174,12 @@ impl Impostor {
     /// no longer trusted.
     pub fn by_key_only(self) -> Self {
         Self { uses_key_only: true, ..self }
+    }
+
+    /// Makes a follower answer calls itself, instead of forwarding the connection to the leader.
+    #[must_use]
+    pub fn without_forwarding(self) -> Self {
+        Self { server_name: "swarm-ca", ..self }
     }
 
     /// Serves the given responses by path at `addr`. All other calls are unimplemented.
@@ -243,7 +251,7 @@ impl Impostor {
         let channel =
             channels.entry((addr.to_owned(), peer.is_some())).or_insert_with(|| match peer {
                 Some(client) => dial_lazily(client, addr, PEER_LINK),
-                None => dial_lazily(self.tls.client(), addr, "swarm-manager"),
+                None => dial_lazily(self.tls.client(), addr, self.server_name),
             });
         Ok(channel.clone())
     }

@@ -87,7 +87,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
     // A manager that was offline does not trust the attacker either.
     daemons.pop().expect("three daemons were started").stop();
     let _daemon = nodes[2].start();
-    let impostor = Impostor::with(&nodes[1], &forged[0]);
+    let impostor = Impostor::with(&nodes[1], &forged[0]).without_forwarding();
     assert_all_calls_denied(&impostor, &nodes[2], 77);
     wait_until("the restarted manager is a voter again", || voters(&nodes[2]) == 3);
     assert_all_calls_denied(&impostor, &nodes[2], 77);

@@ -172,12 +172,11 @@ fn worker_reopens_its_output_connection_within_a_session() {
 #[test]
 fn follower_rejects_a_log_listener() {
     let Some(nodes) = nodes::<2>() else { return };
-    let mut daemons = form(&nodes);
+    let _daemons = form(&nodes);
     let at = leader(&nodes.each_ref());
-    // Otherwise the follower would forward the connection.
-    daemons.remove(at).kill();
+    let caller = Impostor::of(&nodes[at]).without_forwarding();
     let path = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
-    let response = Impostor::of(&nodes[at]).first_response(&nodes[1 - at], path, Vec::new());
+    let response = caller.first_response(&nodes[1 - at], path, Vec::new());
     assert_eq!(response.unwrap_err().message(), "this manager is not the leader");
 }
 
