@@ -35,7 +35,7 @@ use coffer_storage::home::{self, Home};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::worker::Peer;
 use coffer_storage::{identity, managers, rollovers, worker as known_file};
-use coffer_tls::{Tls, TlsError, dial_once};
+use coffer_tls::{Tls, TlsError};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::sync::{Notify, watch};
@@ -100,6 +100,8 @@ pub struct Worker {
     known: Mutex<WorkerAddresses>,
     /// The trusted managers and their keys.
     remembered: Mutex<TrustedManagers>,
+    /// Serializes refreshes of the manager list, so that a slow one cannot undo a newer one.
+    refreshing: tokio::sync::Mutex<()>,
     /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
     /// a known key.
     hints: Vec<SocketAddr>,
@@ -166,6 +168,7 @@ impl Worker {
             tls: Tls::new(&credentials)?,
             known: Mutex::new(known),
             remembered: Mutex::new(remembered),
+            refreshing: tokio::sync::Mutex::new(()),
             hints: Vec::new(),
             announced: watch::Sender::new(Vec::new()),
             seen: watch::Sender::new(SessionStatus::default()),
@@ -270,8 +273,7 @@ impl Worker {
         let peer = self.seen().through;
         let peer =
             peer.ok_or_else(|| Status::unavailable("this node has no session with a manager"))?;
-        let client = self.client().map_err(|error| Status::internal(error.to_string()))?;
-        let channel = dial_once(client, &peer.addr, ANY_MANAGER).await;
+        let channel = session::dial_beside_session(self, &peer.addr, ANY_MANAGER).await;
         channel.map_err(|_| Status::unavailable(format!("cannot connect to {}", peer.addr)))
     }
 
@@ -287,6 +289,7 @@ impl Worker {
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
+        let _alone = self.refreshing.lock().await;
         let (before, known) = (self.remembered(), self.known().managers);
         let addrs = before
             .known()

@@ -137,7 +137,7 @@ fn worker_reopens_its_output_connection_within_a_session() {
         return;
     }
     let Some([first, worker]) = nodes::<2>() else { return };
-    let (_manager, daemon) = (first.start_cluster(), worker.start());
+    let (manager, daemon) = (first.start_cluster(), worker.start());
     join_as_worker(&worker, &first);
     first.secret("pw", b"one");
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
@@ -154,6 +154,11 @@ fn worker_reopens_its_output_connection_within_a_session() {
     // The two connections look alike, so cut each in turn until the session survives.
     let sessions = || daemon.log().matches("opened a session").count();
     for attempt in 0.. {
+        // The session outlives the leader's key, but the next connection needs the new one.
+        first.coffer(&["node", "renew", "self"]).assert_ok();
+        wait_until("the leader's key changes", || {
+            manager.log().matches("this manager has a new peer key").count() > attempt
+        });
         let connections = wait_for("exactly two connections", || {
             Some(daemon.tcp_connections()).filter(|connections| connections.len() == 2)
         });

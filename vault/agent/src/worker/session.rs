@@ -59,7 +59,7 @@ enum SessionOutcome {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum SessionError {
+pub(super) enum SessionError {
     #[error("cannot reach {addr}: {text}")]
     Dial { addr: String, text: String },
     #[error("the request to the manager timed out")]
@@ -222,7 +222,7 @@ async fn run_session(
 ) -> Result<SessionOutcome, SessionError> {
     let mut renewed = worker.renewed.subscribe();
     let channel = tokio::select! {
-        channel = dial_leader(worker, &peer.addr) => channel?,
+        channel = dial(worker, &peer.addr, LEADER) => channel?,
         _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
@@ -297,17 +297,34 @@ async fn keep_output_connection(worker: Arc<Worker>, addr: String, info: WorkerI
 }
 
 async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<(), SessionError> {
-    let (channel, works) = (dial_leader(worker, addr).await?, worker.assigned.works());
+    let channel = dial_beside_session(worker, addr, LEADER).await?;
+    let works = worker.assigned.works();
     Ok(tokio::select! {
         ended = crate::log_output::serve(channel.clone(), &info.logs, &works) => ended,
         ended = coffer_manager::client::audit::serve(channel, info.opens.clone()) => ended,
     }?)
 }
 
-/// Connects to the leader through the manager at `addr`.
-async fn dial_leader(worker: &Worker, addr: &str) -> Result<Channel, SessionError> {
+/// Opens another connection during a session. The manager may have changed its key since the
+/// session began, which does not end the session.
+pub(super) async fn dial_beside_session(
+    worker: &Worker,
+    addr: &str,
+    name: &'static str,
+) -> Result<Channel, SessionError> {
+    match dial(worker, addr, name).await {
+        Err(error) if error.is_unknown_key() => {
+            worker.refresh_managers().await?;
+            dial(worker, addr, name).await
+        }
+        result => result,
+    }
+}
+
+/// Connects to `addr` with the given TLS server name, and accepts only a known manager's key.
+async fn dial(worker: &Worker, addr: &str, name: &'static str) -> Result<Channel, SessionError> {
     let client = worker.client().map_err(WorkerError::from)?;
-    dial_once(client, addr, LEADER).await.map_err(|error| SessionError::Dial {
+    dial_once(client, addr, name).await.map_err(|error| SessionError::Dial {
         addr: addr.to_owned(),
         text: coffer_os::error_chain::chain(&error),
     })
