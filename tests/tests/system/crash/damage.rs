@@ -284,22 +284,25 @@ fn rolled_back_segment_is_rejected_unless_newest() {
     let mut rng = SeededRng::new(SeededRng::seed());
     let mut history = LogHistory::begin(&mut rng);
     history.write(vec![vote(1), entry(0, 100)]);
+    history.wait_for_seal();
     let early = history.disk.image();
     history.write(vec![entry(1, 100)]);
     let later = history.disk.image();
-    let put_back = altered(&later, &segment(1), |bytes| {
-        *bytes = early.get(&segment(1)).unwrap().to_vec();
-    });
-    match verdict(&put_back) {
-        Verdict::Opened { known, .. } => assert_eq!(known, history.states[1]),
-        other => panic!("{other:?}"),
-    }
     history.restart(&mut rng);
     let newest = history.disk.image();
-    let put_back = altered(&newest, &segment(1), |bytes| {
-        *bytes = early.get(&segment(1)).unwrap().to_vec();
-    });
-    is_refused_at(&put_back, &segment(1), "an older copy", 3 * BLOCK..=3 * BLOCK);
+    // The older copy was taken either before or after the idle log wrote its seal.
+    for end in [3 * BLOCK, 4 * BLOCK] {
+        let roll_back = |bytes: &mut Vec<u8>| {
+            *bytes = early.get(&segment(1)).unwrap().to_vec();
+            bytes[end..].fill(0);
+        };
+        match verdict(&altered(&later, &segment(1), roll_back)) {
+            Verdict::Opened { known, .. } => assert_eq!(known, history.states[1]),
+            other => panic!("{other:?}"),
+        }
+        let rolled_back = altered(&newest, &segment(1), roll_back);
+        is_refused_at(&rolled_back, &segment(1), "an older copy", end..=end);
+    }
 }
 
 // Covers case 30 in docs/attacks.md.
