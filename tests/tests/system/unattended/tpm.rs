@@ -140,7 +140,10 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
         for call in run.stderr.lines() {
             let has_private_jwk = call.contains(r#"\"d\":"#) || call.contains(r#"\"k\":"#);
             let creates = call.contains("O_CREAT") || call.contains("O_TMPFILE");
-            assert!(!has_private_jwk && (!creates || call.contains("\"/dev/null\"")), "{call}");
+            // systemd creates this empty marker when it first uses a TPM after a boot.
+            let is_marker = call.contains("\"/run/systemd/tpm-rng-credited\"");
+            let is_harmless = is_marker || call.contains("\"/dev/null\"");
+            assert!(!has_private_jwk && (!creates || is_harmless), "{call}");
         }
     }
 }
