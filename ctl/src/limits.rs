@@ -56,8 +56,8 @@ pub(crate) const ROLE_CHANGE_DEADLINE: Duration = Duration::from_mins(1);
 pub(crate) const JOIN_DEADLINE: Duration =
     ROLE_CHANGE_DEADLINE.saturating_add(coffer_core::limits::JOIN_COPY_TIMEOUT);
 
-/// The timeout for the daemon to derive a backup's key from a passphrase. This takes about a second
-/// of CPU time and 256 MiB, which an overloaded host may need minutes to provide.
+/// The timeout for the daemon to derive a backup's key from a passphrase. Derivation needs about a
+/// second of CPU time and 256 MiB of memory, but can take minutes on an overloaded host.
 pub(crate) const KEY_DERIVATION_DEADLINE: Duration = Duration::from_mins(5);
 
 /// The timeout for sending, verifying and restoring a backup of several gigabytes.

@@ -273,7 +273,7 @@ impl Worker {
         let peer = self.seen().through;
         let peer =
             peer.ok_or_else(|| Status::unavailable("this node has no session with a manager"))?;
-        let channel = session::dial_beside_session(self, &peer.addr, ANY_MANAGER).await;
+        let channel = session::dial_with_key_refresh(self, &peer.addr, ANY_MANAGER).await;
         channel.map_err(|_| Status::unavailable(format!("cannot connect to {}", peer.addr)))
     }
 
@@ -289,7 +289,7 @@ impl Worker {
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
-        let _alone = self.refreshing.lock().await;
+        let _guard = self.refreshing.lock().await;
         let (before, known) = (self.remembered(), self.known().managers);
         let addrs = before
             .known()

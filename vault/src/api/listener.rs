@@ -50,8 +50,8 @@ const PREFACE: &[u8] = b"PRI";
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// How long a remote peer may take to send its greeting.
 const REMOTE_GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a local peer, which can stall on an overloaded host. A silent peer cannot lock
-/// others out in this time, because new connections evict old ones.
+/// How long a local peer may take to send its greeting. This is longer because a client can stall
+/// on an overloaded host. Silent peers cannot lock others out, as new connections evict old ones.
 const LOCAL_GREETING_TIMEOUT: Duration = Duration::from_mins(1);
 /// The capacity of the queue to a gRPC server, which normally takes connections immediately.
 const SERVER_QUEUE_MAX: usize = 16;

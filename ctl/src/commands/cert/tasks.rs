@@ -68,7 +68,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
     if let Some(gone) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id)) {
         return Err(Failure::new(format_args!(
-            "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal; see 'coffer service ps {service}'",
+            "task {} stopped during the renewal. Its node may have restarted, or its program may not handle the signal sent on renewal; see 'coffer service ps {service}'",
             gone.task
         )));
     }

@@ -151,10 +151,12 @@ fn worker_reopens_its_output_connection_within_a_session() {
         });
     };
     wait_for_output();
-    // The two connections look alike, so cut each in turn until the session survives.
+    // The test cannot tell the session and output connections apart, so close each in turn until it
+    // closes only the output connection.
     let sessions = || daemon.log().matches("opened a session").count();
     for attempt in 0.. {
-        // The session outlives the leader's key, but the next connection needs the new one.
+        // Rotate the leader's key. The session stays open, but a new connection requires the worker
+        // to learn the new key.
         first.coffer(&["node", "renew", "self"]).assert_ok();
         wait_until("the leader's key changes", || {
             manager.log().matches("this manager has a new peer key").count() > attempt

@@ -290,7 +290,7 @@ fn rolled_back_segment_is_rejected_unless_newest() {
     let later = history.disk.image();
     history.restart(&mut rng);
     let newest = history.disk.image();
-    // The older copy was taken either before or after the idle log wrote its seal.
+    // Test the older copy both without and with the seal that the log writes when idle.
     for end in [3 * BLOCK, 4 * BLOCK] {
         let roll_back = |bytes: &mut Vec<u8>| {
             *bytes = early.get(&segment(1)).unwrap().to_vec();

@@ -297,7 +297,7 @@ async fn keep_output_connection(worker: Arc<Worker>, addr: String, info: WorkerI
 }
 
 async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<(), SessionError> {
-    let channel = dial_beside_session(worker, addr, LEADER).await?;
+    let channel = dial_with_key_refresh(worker, addr, LEADER).await?;
     let works = worker.assigned.works();
     Ok(tokio::select! {
         ended = crate::log_output::serve(channel.clone(), &info.logs, &works) => ended,
@@ -305,9 +305,9 @@ async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<
     }?)
 }
 
-/// Opens another connection during a session. The manager may have changed its key since the
-/// session began, which does not end the session.
-pub(super) async fn dial_beside_session(
+/// Opens an additional connection during a session. A session survives a rotation of the manager's
+/// key, so if the key is unknown, this refreshes the manager list and retries once.
+pub(super) async fn dial_with_key_refresh(
     worker: &Worker,
     addr: &str,
     name: &'static str,

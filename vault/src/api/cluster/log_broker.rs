@@ -65,8 +65,8 @@ impl LogBroker for Daemon {
         &self,
         request: Request<swarmkit::ListenSubscriptionsRequest>,
     ) -> Result<Response<Self::ListenSubscriptionsStream>, Status> {
-        // A follower that cannot forward a connection serves it itself. Queries go only to the
-        // leader, so the node must connect again.
+        // A follower handles a connection locally if it cannot forward it. Only the leader receives
+        // log queries for workers, so reject the call to make the worker reconnect.
         if !self.manager()?.consensus().raft_status().is_leader {
             return Err(Status::unavailable("this manager is not the leader"));
         }
