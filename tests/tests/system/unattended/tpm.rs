@@ -98,6 +98,14 @@ fn tpm_refuses_after_boot_changes_or_during_lockout() {
 }
 
 #[test]
+fn concurrent_commands_can_share_a_software_tpm() {
+    let Some(tools) = UnlockTools::for_test() else { return };
+    let round_trip = "printf key | ./recipe encrypt | ./recipe decrypt";
+    let run = Device::tpm(&tools).run(&format!("for _ in $(seq 8); do {round_trip} & done; wait"));
+    assert_eq!(run.stdout, "key".repeat(8), "{}", run.stderr);
+}
+
+#[test]
 fn one_reachable_tang_server_is_necessary_and_sufficient() {
     let Some(tools) = UnlockTools::for_test() else { return };
     let Some(node) = Node::for_test() else { return };
@@ -134,7 +142,9 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
         let strace = "strace --seccomp-bpf -fv -s 65536 -e trace=execve,openat";
         let both = "sh -c './recipe encrypt | ./recipe decrypt'";
         let run = device.run(&format!("printf {key} | {setting} {strace} {both}"));
-        assert_eq!(run.stdout, key);
+        let is_traced = |line: &str| line.contains("openat") || line.contains("execve");
+        let errors: Vec<_> = run.stderr.lines().filter(|line| !is_traced(line)).collect();
+        assert_eq!(run.stdout, key, "{errors:#?}");
         assert!(run.stderr.contains(r#"["./recipe", "decrypt"]"#), "nothing was traced");
         assert_eq!(Trace::of(key.as_bytes()).first_in(run.stderr.as_bytes()), None);
         for call in run.stderr.lines() {
