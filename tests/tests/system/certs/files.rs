@@ -212,6 +212,23 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
 }
 
 #[test]
+fn worker_connects_directly_after_the_manager_rotates_its_key() {
+    let Some([manager, worker]) = cluster::nodes() else { return };
+    let (daemon, _worker_daemon) = (manager.start_cluster(), worker.start());
+    cluster::add_worker(&worker, &manager);
+    manager.coffer(&["cert", "profile", "create", "hosts", "--ip", "node"]).assert_ok();
+    let deliver_certificate = |service| {
+        let cert = "source=hosts,target=web,per=task,ip=node";
+        create(&manager, service, cert, &["--constraint", "node.role==worker", "--"], ":");
+        wait_for_status(&manager, service, is_settled);
+    };
+    deliver_certificate("before");
+    manager.coffer(&["node", "renew", "self"]).assert_ok();
+    wait_until("the key changes", || daemon.log().contains("this manager has a new peer key"));
+    deliver_certificate("after");
+}
+
+#[test]
 fn task_certificate_is_renewed_when_due() {
     let Some(node) = Node::for_test() else { return };
     let Some(environment) = faketime::environment(&node) else {
