@@ -1,14 +1,9 @@
-//! A codec that wipes sensitive requests after encoding them.
+//! Wipes sensitive requests after they are encoded.
 //!
 //! It cannot wipe copies that the transport makes of the encoded bytes.
 
-use std::marker::PhantomData;
-
-use coffer_proto::bound::Bounded;
-use coffer_proto::codec::BoundedDecoder;
-use prost::Message;
-use tonic::Status;
-use tonic::codec::{Codec, EncodeBuf, Encoder};
+use coffer_proto::codec::Encode;
+use tonic::codec::EncodeBuf;
 
 /// A message that can wipe its secret bytes.
 pub(crate) trait Wipe {
@@ -24,45 +19,9 @@ impl<M: Wipe> Drop for Wiped<M> {
     }
 }
 
-/// The codec for one call with a `Wiped` request.
-pub(crate) struct WipingCodec<M, R>(PhantomData<(M, R)>);
-
-impl<M, R> WipingCodec<M, R> {
-    pub(crate) fn new() -> Self {
-        Self(PhantomData)
-    }
-}
-
-impl<M, R> Codec for WipingCodec<M, R>
-where
-    M: Message + Wipe + 'static,
-    R: Message + Bounded + Default + 'static,
-{
-    type Encode = Wiped<M>;
-    type Decode = R;
-    type Encoder = WipingEncoder<M>;
-    type Decoder = BoundedDecoder<R>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        WipingEncoder(PhantomData)
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        BoundedDecoder::default()
-    }
-}
-
-/// An encoder that wipes each message after encoding it.
-pub(crate) struct WipingEncoder<M>(PhantomData<M>);
-
-impl<M: Message + Wipe> Encoder for WipingEncoder<M> {
-    type Item = Wiped<M>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Wiped<M>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.0
-            .encode(buffer)
-            .map_err(|_| Status::internal("the request is too large for the encoding buffer"))
+impl<M: Encode + Wipe> Encode for Wiped<M> {
+    fn encode_to(&self, buffer: &mut EncodeBuf<'_>) {
+        self.0.encode_to(buffer);
     }
 }
 

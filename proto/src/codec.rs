@@ -1,14 +1,10 @@
-//! The gRPC codec, which wraps prost's with smaller buffers and a limit on decoded size. The
-//! default buffers start at 8 KiB in each direction, all of which `cofferd` would have to wipe
-//! after every call.
-
-use std::marker::PhantomData;
+//! The gRPC codec, which has small buffers and a limit on decoded size. tonic's default buffers
+//! start at 8 KiB in each direction, all of which `cofferd` would have to wipe after every call.
 
 use prost::Message;
-use prost::bytes::Buf;
+use prost::bytes::{Buf, Bytes};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic_prost::{ProstCodec, ProstDecoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::bound::{self, BoundError, Bounded};
 
@@ -21,60 +17,93 @@ const RECEIVED_BYTES: usize = 2_560;
 /// The buffered size at which a message stream is flushed. This is the library's default.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// The codec for a gRPC call.
-pub struct MessageCodec<T, U>(PhantomData<(T, U)>);
+/// A message that can be sent. Unlike `Message`, this trait can be encoded through `dyn`.
+pub trait Encode: Send + Sync + 'static {
+    fn encode_to(&self, buffer: &mut EncodeBuf<'_>);
+}
 
-impl<T, U> Default for MessageCodec<T, U> {
-    fn default() -> Self {
-        Self(PhantomData)
+impl<M: Message + 'static> Encode for M {
+    fn encode_to(&self, buffer: &mut EncodeBuf<'_>) {
+        self.encode(buffer).expect("the buffer grows as needed");
     }
 }
 
-impl<T, U> Codec for MessageCodec<T, U>
-where
-    T: Message + Send + 'static,
-    U: Message + Bounded + Default + Send + 'static,
-{
-    type Encode = T;
-    type Decode = U;
-    type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
-    type Decoder = BoundedDecoder<U>;
+/// A message of any type, which is dropped as soon as it has been encoded.
+pub(crate) struct Outgoing(Box<dyn Encode>);
 
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(SENT_BYTES, YIELD_BYTES))
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        let settings = BufferSettings::new(RECEIVED_BYTES, YIELD_BYTES);
-        BoundedDecoder(ProstCodec::<T, U>::raw_decoder(settings))
+impl Outgoing {
+    pub(crate) fn new(message: impl Encode) -> Self {
+        Self(Box::new(message))
     }
 }
 
-/// A decoder that enforces the message's memory limit.
-pub struct BoundedDecoder<U>(ProstDecoder<U>);
+/// A message that can be received.
+pub trait Decode: Message + Bounded + Default + 'static {}
 
-impl<U> Default for BoundedDecoder<U> {
-    fn default() -> Self {
-        Self(ProstDecoder::default())
+impl<M: Message + Bounded + Default + 'static> Decode for M {}
+
+/// Decodes a message, unless it would exceed its memory limit.
+pub(crate) fn decode<M: Decode>(bytes: Bytes) -> Result<M, Status> {
+    bound::bound::<M>(&bytes, M::MEMORY_BYTES_MAX).map_err(status_of)?;
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn status_of(error: BoundError) -> Status {
+    match error {
+        BoundError::TooLarge(_) => Status::out_of_range(error.to_string()),
+        BoundError::Malformed | BoundError::Protobuf(_) => Status::internal(error.to_string()),
     }
 }
 
-impl<U: Message + Bounded + Default> Decoder for BoundedDecoder<U> {
-    type Item = U;
+/// A codec that passes each received message to this function.
+pub(crate) struct MessageCodec<T>(pub(crate) fn(Bytes) -> Result<T, Status>);
+
+/// The codec that leaves received messages undecoded, so that one copy of tonic's code serves every
+/// type of message.
+pub(crate) const UNDECODED: MessageCodec<Bytes> = MessageCodec(Ok);
+
+impl<T: Send + 'static> Codec for MessageCodec<T> {
+    type Encode = Outgoing;
+    type Decode = T;
+    type Encoder = MessageEncoder;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> MessageEncoder {
+        MessageEncoder
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self(self.0)
+    }
+}
+
+impl<T> Decoder for MessageCodec<T> {
+    type Item = T;
     type Error = Status;
 
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        if buffer.chunk().len() < buffer.remaining() {
-            return Err(Status::internal("the message buffer is not contiguous"));
-        }
-        bound::bound::<U>(buffer.chunk(), U::MEMORY_BYTES_MAX).map_err(|error| match error {
-            BoundError::TooLarge(_) => Status::out_of_range(error.to_string()),
-            BoundError::Malformed | BoundError::Protobuf(_) => Status::internal(error.to_string()),
-        })?;
-        self.0.decode(buffer)
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
+        // This splits the buffer without copying it.
+        self.0(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        self.0.buffer_settings()
+        BufferSettings::new(RECEIVED_BYTES, YIELD_BYTES)
+    }
+}
+
+/// The encoder of every `MessageCodec`.
+pub(crate) struct MessageEncoder;
+
+impl Encoder for MessageEncoder {
+    type Item = Outgoing;
+    type Error = Status;
+
+    fn encode(&mut self, message: Outgoing, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        message.0.encode_to(buffer);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(SENT_BYTES, YIELD_BYTES)
     }
 }

@@ -1,11 +1,16 @@
-//! Wire and storage messages, generated from `proto/`. The only logic here limits their decoded
-//! size.
+//! Wire and storage messages, generated from `proto/`. The handwritten code limits their decoded
+//! size, and connects the generated clients and servers to tonic.
 //!
 //! Only the boundary modules listed in `tests/tests/structure/boundaries.rs` may use this crate.
 
 mod accessors;
 pub mod bound;
+pub mod client;
 pub mod codec;
+pub mod server;
+
+/// The result of a gRPC call.
+pub type Reply<T> = Result<tonic::Response<T>, tonic::Status>;
 
 /// The API between `coffer` and `cofferd`.
 pub mod v1 {

@@ -5,16 +5,17 @@ use std::io::{self, Read};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use coffer_proto::bound::Bounded;
+use coffer_proto::client;
 use coffer_proto::v1;
 use futures_util::stream;
+use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
 use crate::args::UpdateSwarmArgs;
 use crate::client::PendingKey;
-use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::codec::{Wipe, Wiped};
 use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES, KEY_DERIVATION_DEADLINE};
 
 /// The credential that decrypts a backup: an age identity (private key) or a passphrase. Only one
@@ -119,11 +120,11 @@ impl Client {
         let request = Wiped(v1::SaveBackupRequest { recipients, passphrase, stale });
         let path = PathAndQuery::from_static("/coffer.v1.Backup/Save");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let call = async {
-            caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let codec = WipingCodec::<_, v1::SaveBackupResponse>::new();
-            caller.server_streaming(Request::new(request), path, codec).await
-        };
+        let call = client::server_streaming::<v1::SaveBackupResponse>(
+            &mut caller,
+            path,
+            Request::new(request),
+        );
         let mut answers = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
         let first = answers.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
         if has_passphrase {
@@ -199,11 +200,8 @@ impl Client {
         let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{call}"))
             .expect("the method path is valid");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let answer = async {
-            caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let codec = WipingCodec::<v1::BackupPiece, R>::new();
-            caller.client_streaming(Request::new(stream::iter(pieces)), path, codec).await
-        };
+        let answer =
+            client::client_streaming(&mut caller, path, Request::new(stream::iter(pieces)));
         let answer = self.request_within(BACKUP_DEADLINE, answer).await;
         let failed = failed.lock().unwrap_or_else(PoisonError::into_inner).take();
         failed.map_or_else(|| Ok(answer?), |error| Err(SendError::Read(error)))

@@ -1,13 +1,14 @@
 //! Calls for inspecting and rotating the root CA.
 
+use coffer_proto::client;
 use coffer_proto::v1::roots_client::RootsClient;
 use coffer_proto::v1::{self, RootStatusResponse};
+use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
 use zeroize::Zeroize;
 
 use super::{CallError, Channel, Client, ResponseStream, require};
-use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::codec::{Wipe, Wiped};
 use crate::plaintext::Plaintext;
 
 /// The parameters of a root CA rotation.
@@ -49,11 +50,8 @@ impl Client {
         });
         let path = PathAndQuery::from_static("/coffer.v1.Roots/Rotate");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let call = async {
-            caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            let codec = WipingCodec::<_, v1::RotateRootResponse>::new();
-            caller.unary(Request::new(request), path, codec).await
-        };
+        let call =
+            client::unary::<v1::RotateRootResponse>(&mut caller, path, Request::new(request));
         Ok(self.request_within(crate::limits::ROLE_CHANGE_DEADLINE, call).await?.demoted)
     }
 

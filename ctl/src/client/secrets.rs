@@ -6,18 +6,17 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use coffer_core::secret::Class;
-use coffer_proto::bound::Bounded;
-use coffer_proto::codec::MessageCodec;
+use coffer_proto::client;
+use coffer_proto::codec::{Decode, Encode};
 use coffer_proto::v1::{self, Holder};
 use prost::Message;
-use tonic::codec::Codec;
+use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
 use zeroize::Zeroize;
 
 use super::{CallError, Client, Labels, all_pages, invalid_response, require};
 use crate::client::RollbackStep;
-use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::codec::{Wipe, Wiped};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
 use crate::{out, random};
@@ -295,43 +294,26 @@ impl Client {
         Ok(())
     }
 
-    pub(super) async fn call<M, R>(
-        &self,
-        class: Class,
-        call: &str,
-        message: M,
-    ) -> Result<R, CallError>
-    where
-        M: Message + 'static,
-        R: Message + Bounded + Default + 'static,
-    {
-        self.request_with_codec(MessageCodec::<M, R>::default(), class, call, message).await
-    }
-
     /// Sends a request that contains values, after checking its size.
     async fn send<M, R>(&self, class: Class, call: &str, request: Wiped<M>) -> Result<R, CallError>
     where
         M: Message + Wipe + 'static,
-        R: Message + Bounded + Default + 'static,
+        R: Decode,
     {
         match request.0.encoded_len() {
             bytes if bytes > REQUEST_BYTES_MAX => Err(CallError::TooLarge { bytes }),
-            _ => self.request_with_codec(WipingCodec::<M, R>::new(), class, call, request).await,
+            _ => self.call(class, call, request).await,
         }
     }
 
-    /// Makes a unary call with `codec`. Calls for secrets and configs differ only in their gRPC
+    /// Makes a unary call. Calls for secrets and configs differ only in their gRPC
     /// path, so using the generated clients would mean writing every call twice.
-    async fn request_with_codec<C>(
+    pub(super) async fn call<M: Encode, R: Decode>(
         &self,
-        codec: C,
         class: Class,
         call: &str,
-        message: C::Encode,
-    ) -> Result<C::Decode, CallError>
-    where
-        C: Codec<Encode: Send + Sync + 'static, Decode: Send + Sync + 'static>,
-    {
+        message: M,
+    ) -> Result<R, CallError> {
         let service = match class {
             Class::Secret => "Secrets",
             Class::Config => "Configs",
@@ -339,11 +321,7 @@ impl Client {
         let path = PathAndQuery::try_from(format!("/coffer.v1.{service}/{call}"))
             .expect("the method path is valid");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let answer = async {
-            caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            caller.unary(Request::new(message), path, codec).await
-        };
-        self.request(answer).await
+        self.request(client::unary(&mut caller, path, Request::new(message))).await
     }
 }
 

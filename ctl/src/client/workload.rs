@@ -1,17 +1,18 @@
 //! Calls for workload certificates, their profiles and their CA.
 
+use coffer_proto::client;
 use coffer_proto::v1::cert_authority_client::CertAuthorityClient;
 use coffer_proto::v1::cert_profiles_client::CertProfilesClient;
 use coffer_proto::v1::certs_client::CertsClient;
 use coffer_proto::v1::{
     self, Cert, CertAuthorityStatus, CertProfile, CertRotation, TaskCertsResponse,
 };
+use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
 use zeroize::Zeroize;
 
 use super::{CallError, Channel, Client, all_pages, invalid_response, non_empty, require};
-use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::codec::{Wipe, Wiped};
 use crate::plaintext::Plaintext;
 
 impl Wipe for v1::ImportCertAuthorityRequest {
@@ -141,10 +142,6 @@ impl Client {
         let request = Request::new(Wiped(v1::ImportCertAuthorityRequest { chain, key }));
         let path = PathAndQuery::from_static("/coffer.v1.CertAuthority/Import");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
-        let call = async {
-            caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            caller.unary(request, path, WipingCodec::<_, CertAuthorityStatus>::new()).await
-        };
-        self.request(call).await
+        self.request(client::unary(&mut caller, path, request)).await
     }
 }

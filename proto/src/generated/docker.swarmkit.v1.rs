@@ -244,661 +244,144 @@ impl NodeRole {
         }
     }
 }
-/// Generated client implementations.
 pub mod ca_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
     #[derive(Debug, Clone)]
-    pub struct CaClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> CaClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    pub struct CaClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> CaClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CaClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CaClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
         pub async fn get_root_ca_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRootCaCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetRootCaCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::GetRootCaCertificateResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.CA/GetRootCACertificate",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("docker.swarmkit.v1.CA", "GetRootCACertificate"),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
 pub mod ca_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CaServer.
-    pub trait Ca: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.CA";
+    pub trait Ca: Send + Sync + 'static {
         fn get_root_ca_certificate(
             &self,
             request: tonic::Request<super::GetRootCaCertificateRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::GetRootCaCertificateResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::GetRootCaCertificateResponse>> + Send;
     }
-    #[derive(Debug)]
-    pub struct CaServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> CaServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CaServer<T>
-    where
-        T: Ca,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+    pub type CaServer<T> = Server<T, CaRoutes>;
+    pub struct CaRoutes;
+    impl<T: Ca> Routes<T> for CaRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
                 "/docker.swarmkit.v1.CA/GetRootCACertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetRootCACertificateSvc<T: Ca>(pub Arc<T>);
-                    impl<
-                        T: Ca,
-                    > tonic::server::UnaryService<super::GetRootCaCertificateRequest>
-                    for GetRootCACertificateSvc<T> {
-                        type Response = super::GetRootCaCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetRootCaCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ca>::get_root_ca_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetRootCACertificateSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
+                    call.unary(|request| async move {
+                        server::message(
+                            T::get_root_ca_certificate(&handler, request).await,
+                        )
                     })
                 }
+                _ => call.unimplemented(),
             }
         }
-    }
-    impl<T> Clone for CaServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.CA";
-    impl<T> tonic::server::NamedService for CaServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Generated client implementations.
 pub mod node_ca_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
     #[derive(Debug, Clone)]
-    pub struct NodeCaClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> NodeCaClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    pub struct NodeCaClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> NodeCaClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> NodeCaClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            NodeCaClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
         pub async fn issue_node_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IssueNodeCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueNodeCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::IssueNodeCertificateResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("docker.swarmkit.v1.NodeCA", "IssueNodeCertificate"),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn node_certificate_status(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeCertificateStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::NodeCertificateStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::NodeCertificateStatusResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("docker.swarmkit.v1.NodeCA", "NodeCertificateStatus"),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
 pub mod node_ca_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with NodeCaServer.
-    pub trait NodeCa: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.NodeCA";
+    pub trait NodeCa: Send + Sync + 'static {
         fn issue_node_certificate(
             &self,
             request: tonic::Request<super::IssueNodeCertificateRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::IssueNodeCertificateResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::IssueNodeCertificateResponse>> + Send;
         fn node_certificate_status(
             &self,
             request: tonic::Request<super::NodeCertificateStatusRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::NodeCertificateStatusResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::NodeCertificateStatusResponse>> + Send;
     }
-    #[derive(Debug)]
-    pub struct NodeCaServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> NodeCaServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for NodeCaServer<T>
-    where
-        T: NodeCa,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+    pub type NodeCaServer<T> = Server<T, NodeCaRoutes>;
+    pub struct NodeCaRoutes;
+    impl<T: NodeCa> Routes<T> for NodeCaRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueNodeCertificateSvc<T: NodeCa>(pub Arc<T>);
-                    impl<
-                        T: NodeCa,
-                    > tonic::server::UnaryService<super::IssueNodeCertificateRequest>
-                    for IssueNodeCertificateSvc<T> {
-                        type Response = super::IssueNodeCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueNodeCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeCa>::issue_node_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueNodeCertificateSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct NodeCertificateStatusSvc<T: NodeCa>(pub Arc<T>);
-                    impl<
-                        T: NodeCa,
-                    > tonic::server::UnaryService<super::NodeCertificateStatusRequest>
-                    for NodeCertificateStatusSvc<T> {
-                        type Response = super::NodeCertificateStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::NodeCertificateStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as NodeCa>::node_certificate_status(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = NodeCertificateStatusSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
+                    call.unary(|request| async move {
+                        server::message(
+                            T::issue_node_certificate(&handler, request).await,
+                        )
                     })
                 }
+                "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus" => {
+                    call.unary(|request| async move {
+                        server::message(
+                            T::node_certificate_status(&handler, request).await,
+                        )
+                    })
+                }
+                _ => call.unimplemented(),
             }
         }
-    }
-    impl<T> Clone for NodeCaServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.NodeCA";
-    impl<T> tonic::server::NamedService for NodeCaServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1638,694 +1121,164 @@ pub struct Driver {
         ::prost::alloc::string::String,
     >,
 }
-/// Generated client implementations.
 pub mod dispatcher_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
     #[derive(Debug, Clone)]
-    pub struct DispatcherClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> DispatcherClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    pub struct DispatcherClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> DispatcherClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> DispatcherClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            DispatcherClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
         pub async fn session(
             &mut self,
             request: impl tonic::IntoRequest<super::SessionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::SessionMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<tonic::Streaming<super::SessionMessage>> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/Session",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "Session"));
-            self.inner.server_streaming(req, path, codec).await
+            client::server_streaming(&mut self.0, path, request.into_request()).await
         }
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::HeartbeatRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HeartbeatResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::HeartbeatResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/Heartbeat",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "Heartbeat"));
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn update_task_status(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateTaskStatusRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpdateTaskStatusResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::UpdateTaskStatusResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "UpdateTaskStatus"),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn assignments(
             &mut self,
             request: impl tonic::IntoRequest<super::AssignmentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::AssignmentsMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<tonic::Streaming<super::AssignmentsMessage>> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/Assignments",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "Assignments"));
-            self.inner.server_streaming(req, path, codec).await
+            client::server_streaming(&mut self.0, path, request.into_request()).await
         }
         /// Coffer extensions: a node fetches the certificates of its own tasks, and reports their status.
         pub async fn task_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::TaskCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TaskCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::TaskCertificateResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/TaskCertificate",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("docker.swarmkit.v1.Dispatcher", "TaskCertificate"),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn report_certificates(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportCertificatesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReportCertificatesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::ReportCertificatesResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.Dispatcher/ReportCertificates",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "docker.swarmkit.v1.Dispatcher",
-                        "ReportCertificates",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
+            client::unary(&mut self.0, path, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
 pub mod dispatcher_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with DispatcherServer.
-    pub trait Dispatcher: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Session method.
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.Dispatcher";
+    pub trait Dispatcher: Send + Sync + 'static {
         type SessionStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::SessionMessage, tonic::Status>,
+                Item = Result<super::SessionMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         fn session(
             &self,
             request: tonic::Request<super::SessionRequest>,
-        ) -> impl Future<Output = std::result::Result<tonic::Response<Self::SessionStream>, tonic::Status>> + Send;
+        ) -> impl Future<Output = Reply<Self::SessionStream>> + Send;
         fn heartbeat(
             &self,
             request: tonic::Request<super::HeartbeatRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::HeartbeatResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::HeartbeatResponse>> + Send;
         fn update_task_status(
             &self,
             request: tonic::Request<super::UpdateTaskStatusRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::UpdateTaskStatusResponse>,
-            tonic::Status,
-        >> + Send;
-        /// Server streaming response type for the Assignments method.
+        ) -> impl Future<Output = Reply<super::UpdateTaskStatusResponse>> + Send;
         type AssignmentsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::AssignmentsMessage, tonic::Status>,
+                Item = Result<super::AssignmentsMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         fn assignments(
             &self,
             request: tonic::Request<super::AssignmentsRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<Self::AssignmentsStream>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<Self::AssignmentsStream>> + Send;
         /// Coffer extensions: a node fetches the certificates of its own tasks, and reports their status.
         fn task_certificate(
             &self,
             request: tonic::Request<super::TaskCertificateRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::TaskCertificateResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::TaskCertificateResponse>> + Send;
         fn report_certificates(
             &self,
             request: tonic::Request<super::ReportCertificatesRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::ReportCertificatesResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::ReportCertificatesResponse>> + Send;
     }
-    #[derive(Debug)]
-    pub struct DispatcherServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> DispatcherServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for DispatcherServer<T>
-    where
-        T: Dispatcher,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+    pub type DispatcherServer<T> = Server<T, DispatcherRoutes>;
+    pub struct DispatcherRoutes;
+    impl<T: Dispatcher> Routes<T> for DispatcherRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
                 "/docker.swarmkit.v1.Dispatcher/Session" => {
-                    #[allow(non_camel_case_types)]
-                    struct SessionSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::ServerStreamingService<super::SessionRequest>
-                    for SessionSvc<T> {
-                        type Response = super::SessionMessage;
-                        type ResponseStream = T::SessionStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SessionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::session(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SessionSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.Dispatcher/Heartbeat" => {
-                    #[allow(non_camel_case_types)]
-                    struct HeartbeatSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::HeartbeatRequest>
-                    for HeartbeatSvc<T> {
-                        type Response = super::HeartbeatResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HeartbeatRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::heartbeat(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HeartbeatSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateTaskStatusSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::UpdateTaskStatusRequest>
-                    for UpdateTaskStatusSvc<T> {
-                        type Response = super::UpdateTaskStatusResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateTaskStatusRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::update_task_status(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateTaskStatusSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.Dispatcher/Assignments" => {
-                    #[allow(non_camel_case_types)]
-                    struct AssignmentsSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::ServerStreamingService<super::AssignmentsRequest>
-                    for AssignmentsSvc<T> {
-                        type Response = super::AssignmentsMessage;
-                        type ResponseStream = T::AssignmentsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AssignmentsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::assignments(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AssignmentsSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.Dispatcher/TaskCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct TaskCertificateSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::TaskCertificateRequest>
-                    for TaskCertificateSvc<T> {
-                        type Response = super::TaskCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TaskCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::task_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TaskCertificateSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.Dispatcher/ReportCertificates" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReportCertificatesSvc<T: Dispatcher>(pub Arc<T>);
-                    impl<
-                        T: Dispatcher,
-                    > tonic::server::UnaryService<super::ReportCertificatesRequest>
-                    for ReportCertificatesSvc<T> {
-                        type Response = super::ReportCertificatesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReportCertificatesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Dispatcher>::report_certificates(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReportCertificatesSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
+                    call.server_streaming(|request| async move {
+                        server::stream(T::session(&handler, request).await)
                     })
                 }
+                "/docker.swarmkit.v1.Dispatcher/Heartbeat" => {
+                    call.unary(|request| async move {
+                        server::message(T::heartbeat(&handler, request).await)
+                    })
+                }
+                "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus" => {
+                    call.unary(|request| async move {
+                        server::message(T::update_task_status(&handler, request).await)
+                    })
+                }
+                "/docker.swarmkit.v1.Dispatcher/Assignments" => {
+                    call.server_streaming(|request| async move {
+                        server::stream(T::assignments(&handler, request).await)
+                    })
+                }
+                "/docker.swarmkit.v1.Dispatcher/TaskCertificate" => {
+                    call.unary(|request| async move {
+                        server::message(T::task_certificate(&handler, request).await)
+                    })
+                }
+                "/docker.swarmkit.v1.Dispatcher/ReportCertificates" => {
+                    call.unary(|request| async move {
+                        server::message(T::report_certificates(&handler, request).await)
+                    })
+                }
+                _ => call.unimplemented(),
             }
         }
-    }
-    impl<T> Clone for DispatcherServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.Dispatcher";
-    impl<T> tonic::server::NamedService for DispatcherServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2412,114 +1365,34 @@ impl LogStream {
         }
     }
 }
-/// Generated client implementations.
 pub mod log_broker_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
     #[derive(Debug, Clone)]
-    pub struct LogBrokerClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> LogBrokerClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    pub struct LogBrokerClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> LogBrokerClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> LogBrokerClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            LogBrokerClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
         }
         pub async fn listen_subscriptions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListenSubscriptionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::SubscriptionMessage>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<tonic::Streaming<super::SubscriptionMessage>> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.LogBroker/ListenSubscriptions",
             );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "docker.swarmkit.v1.LogBroker",
-                        "ListenSubscriptions",
-                    ),
-                );
-            self.inner.server_streaming(req, path, codec).await
+            client::server_streaming(&mut self.0, path, request.into_request()).await
         }
         /// Streams all the log lines for one subscription.
         pub async fn publish_logs(
@@ -2527,271 +1400,54 @@ pub mod log_broker_client {
             request: impl tonic::IntoStreamingRequest<
                 Message = super::PublishLogsMessage,
             >,
-        ) -> std::result::Result<
-            tonic::Response<super::PublishLogsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
+        ) -> Reply<super::PublishLogsResponse> {
+            let path = PathAndQuery::from_static(
                 "/docker.swarmkit.v1.LogBroker/PublishLogs",
             );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("docker.swarmkit.v1.LogBroker", "PublishLogs"));
-            self.inner.client_streaming(req, path, codec).await
+            client::client_streaming(&mut self.0, path, request.into_streaming_request())
+                .await
         }
     }
 }
-/// Generated server implementations.
 pub mod log_broker_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with LogBrokerServer.
-    pub trait LogBroker: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the ListenSubscriptions method.
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.LogBroker";
+    pub trait LogBroker: Send + Sync + 'static {
         type ListenSubscriptionsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::SubscriptionMessage, tonic::Status>,
+                Item = Result<super::SubscriptionMessage, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         fn listen_subscriptions(
             &self,
             request: tonic::Request<super::ListenSubscriptionsRequest>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<Self::ListenSubscriptionsStream>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<Self::ListenSubscriptionsStream>> + Send;
         /// Streams all the log lines for one subscription.
         fn publish_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishLogsMessage>>,
-        ) -> impl Future<Output = std::result::Result<
-            tonic::Response<super::PublishLogsResponse>,
-            tonic::Status,
-        >> + Send;
+        ) -> impl Future<Output = Reply<super::PublishLogsResponse>> + Send;
     }
-    #[derive(Debug)]
-    pub struct LogBrokerServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> LogBrokerServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for LogBrokerServer<T>
-    where
-        T: LogBroker,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
+    pub type LogBrokerServer<T> = Server<T, LogBrokerRoutes>;
+    pub struct LogBrokerRoutes;
+    impl<T: LogBroker> Routes<T> for LogBrokerRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
                 "/docker.swarmkit.v1.LogBroker/ListenSubscriptions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListenSubscriptionsSvc<T: LogBroker>(pub Arc<T>);
-                    impl<
-                        T: LogBroker,
-                    > tonic::server::ServerStreamingService<
-                        super::ListenSubscriptionsRequest,
-                    > for ListenSubscriptionsSvc<T> {
-                        type Response = super::SubscriptionMessage;
-                        type ResponseStream = T::ListenSubscriptionsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListenSubscriptionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogBroker>::listen_subscriptions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListenSubscriptionsSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.LogBroker/PublishLogs" => {
-                    #[allow(non_camel_case_types)]
-                    struct PublishLogsSvc<T: LogBroker>(pub Arc<T>);
-                    impl<
-                        T: LogBroker,
-                    > tonic::server::ClientStreamingService<super::PublishLogsMessage>
-                    for PublishLogsSvc<T> {
-                        type Response = super::PublishLogsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::PublishLogsMessage>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogBroker>::publish_logs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PublishLogsSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
+                    call.server_streaming(|request| async move {
+                        server::stream(T::listen_subscriptions(&handler, request).await)
                     })
                 }
+                "/docker.swarmkit.v1.LogBroker/PublishLogs" => {
+                    call.client_streaming(|request| async move {
+                        server::message(T::publish_logs(&handler, request).await)
+                    })
+                }
+                _ => call.unimplemented(),
             }
         }
-    }
-    impl<T> Clone for LogBrokerServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "docker.swarmkit.v1.LogBroker";
-    impl<T> tonic::server::NamedService for LogBrokerServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
     }
 }

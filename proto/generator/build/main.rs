@@ -1,11 +1,13 @@
 //! Generates Rust code from the `.proto` files using protox, so `protoc` is not needed. See
-//! `src/lib.rs` for how the output is used.
+//! `../src/lib.rs` for how the output is used.
+
+mod services;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use tonic_prost_build::FileDescriptorSet;
+use protox::prost_reflect::prost_types::FileDescriptorSet;
 
 const FILES: &[&str] = &[
     "coffer/v1/access.proto",
@@ -52,40 +54,15 @@ fn main() {
     let out = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
     std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set))
         .expect("OUT_DIR should be writable");
-    tonic_prost_build::configure()
-        .btree_map(".")
+    prost_build::Config::new()
+        .btree_map(["."])
         // Use `Bytes` to avoid copying ciphertext into the log or out of another manager's message.
-        .bytes(".coffer.stored.v1.Sealed.text")
-        .bytes(".coffer.v1.RaftEntry.payload")
+        .bytes([".coffer.stored.v1.Sealed.text", ".coffer.v1.RaftEntry.payload"])
         // Box this field, because each in-flight call holds several copies of the service spec.
         .boxed(".coffer.spec.v1.ServiceSpec.image")
-        .codec_path("crate::codec::MessageCodec")
+        .service_generator(Box::new(services::Services))
         .compile_fds(set)
         .expect("code generation should succeed for a valid descriptor");
-    for (package, _) in MODULES {
-        let path = Path::new(&out).join(format!("{package}.rs"));
-        let code = std::fs::read_to_string(&path).expect("each package has a generated file");
-        std::fs::write(path, without_async_trait(&code)).expect("OUT_DIR should be writable");
-    }
-}
-
-/// Rewrites the server traits to return `impl Future`, so that handlers are plain `async fn`s.
-///
-/// `#[async_trait]` adds lifetime bounds to each handler, which keep the compiler from caching its
-/// proof that the daemon is `Send`. Repeating that proof took two thirds of the time to check the
-/// daemon's crate.
-fn without_async_trait(code: &str) -> String {
-    let code = code.replace("    #[async_trait]\n", "");
-    // Only trait methods start this way. The clients' methods are `pub`.
-    let mut methods = code.split("\n        async fn ");
-    let mut rewritten = methods.next().unwrap_or_default().to_owned();
-    for method in methods {
-        let (head, rest) = method.split_once(" -> ").expect("a handler returns a result");
-        let (output, rest) = rest.split_once(';').expect("a trait method has no body");
-        write!(rewritten, "\n        fn {head} -> impl Future<Output = {output}> + Send;{rest}")
-            .expect("writing to a String cannot fail");
-    }
-    rewritten
 }
 
 // Enum values from descriptor.proto.
