@@ -22,6 +22,8 @@ triple_amd64 = x86_64-unknown-linux-gnu
 triple_arm64 = aarch64-unknown-linux-gnu
 TARGET = $(if $(filter-out $(own),$(ARCH)),$(or $(triple_$(ARCH)),$(error ARCH must be amd64 or arm64, not $(ARCH))))
 
+# Naming the packages leaves out the features that only tests need (see Cargo.toml).
+shipped = --package coffer-ctl --package coffer-daemon --features coffer-memory/jemalloc
 built = $(or $(CARGO_TARGET_DIR),target)
 PROGRAMS = $(built)/$(if $(TARGET),$(TARGET)/)release
 # Native builds of the programs, which generate the man pages and completions.
@@ -46,7 +48,7 @@ settings = $(DESTDIR)/etc/default/coffer
 .SHELLFLAGS = -ec
 
 build:
-	cargo build --release --locked $(if $(TARGET),--target $(TARGET) \
+	cargo build --release --locked $(shipped) $(if $(TARGET),--target $(TARGET) \
 		--config 'target.$(TARGET).linker="$(subst -unknown,,$(TARGET))-gcc"')
 	$(if $(TARGET),cargo build --locked)
 

@@ -1,59 +1,13 @@
-//! `coffer`, the command-line client. It holds no cluster keys and never decrypts stored values.
-
-mod args;
-mod browser;
-mod client;
-mod clock;
-mod codec;
-mod commands;
-mod complete;
-mod compose;
-mod context;
-mod environment;
-mod exit;
-mod filter;
-mod folder;
-mod grant;
-mod host;
-mod http;
-mod human;
-mod inspect;
-mod limits;
-mod lines;
-mod listing;
-mod natural;
-mod out;
-mod page;
-mod plaintext;
-mod platform;
-mod private_file;
-mod progress;
-mod prompt;
-mod random;
-mod session;
-mod signals;
-mod table;
-mod template;
-mod tls;
+//! The entry point of `coffer`.
 
 use std::process::ExitCode;
 
 use coffer_memory::WipingAllocator;
-
-use crate::exit::Failure;
 
 /// Wipes the copies of field values that the JSON parser makes.
 #[global_allocator]
 static ALLOCATOR: WipingAllocator = WipingAllocator;
 
 fn main() -> ExitCode {
-    let (command, choice) = match args::parse(std::env::args_os()) {
-        Ok(parsed) => parsed,
-        Err(error) => return exit::usage(error),
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    exit::report(match runtime {
-        Ok(runtime) => runtime.block_on(commands::run(command, &choice)),
-        Err(error) => Err(Failure::startup(error)),
-    })
+    coffer_ctl::main()
 }

@@ -334,22 +334,10 @@ fn timespec(ns: i64) -> Timespec {
 mod tests {
     use super::*;
 
-    fn is_skipped() -> bool {
-        let is_root = rustix::process::geteuid().is_root();
-        if !is_root {
-            // Write to stderr directly, because the test harness hides the output of passing tests.
-            let line = format!("SKIPPED: {}: needs root\n", std::thread::current().name().unwrap());
-            io::Write::write_all(&mut io::stderr(), line.as_bytes()).unwrap();
-        }
-        !is_root
-    }
-
     /// Exercises the fallbacks for Linux 5.10 on any kernel.
     #[test]
+    #[ignore = "needs root: run .ci/run"]
     fn files_can_be_replaced_after_fallback_clone() {
-        if is_skipped() {
-            return;
-        }
         let files = RamFiles::publish(&[]).unwrap();
         let tree = mount::attach_and_clone(&files.root).unwrap();
         let tree = mount::remount_and_clone(&tree).unwrap();
@@ -363,10 +351,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: run .ci/run"]
     fn pruned_files_count_as_used_memory_while_still_open() {
-        if is_skipped() {
-            return;
-        }
         let content = coffer_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
         let content = std::sync::Arc::new(content.unwrap());
         let file = |number: u8| File {

@@ -475,19 +475,14 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root: run .ci/run"]
     fn process_can_be_killed_during_its_own_lookup() {
         if std::env::var_os(HANGS).is_some() {
             return hang();
         }
-        if !rustix::process::geteuid().is_root() || mount::open_device().is_err() {
-            // Write to stderr directly, because the test harness hides the output of passing tests.
-            let line =
-                "SKIPPED: process_can_be_killed_during_its_own_lookup: needs root and FUSE\n";
-            return io::Write::write_all(&mut io::stderr(), line.as_bytes()).unwrap();
-        }
         let test = "system::tests::process_can_be_killed_during_its_own_lookup";
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args([test, "--exact"])
+            .args([test, "--exact", "--ignored"])
             .env(HANGS, "1")
             .spawn()
             .unwrap();

@@ -19,9 +19,9 @@ use fuser::{BackgroundSession, Config, Errno, ReplyEmpty, Session, SessionACL};
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::disk::random::SeededRng;
-use crate::node::{Node, is_root};
+use crate::needs;
+use crate::node::Node;
 use crate::processes::BAD_DISK;
-use crate::wait::skipped;
 use files::Files;
 use server::Server;
 
@@ -112,17 +112,11 @@ pub struct BadDisk {
 }
 
 impl BadDisk {
-    /// Mounts a healthy disk for a node that has not started yet. If that is not possible, prints a
-    /// skip message and returns `None`.
-    pub fn under(node: &Node) -> Option<Self> {
-        if !is_root() {
-            skipped("needs root to mount the fault-injecting disk");
-            return None;
-        }
-        let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
-            skipped("needs /dev/fuse to mount the fault-injecting disk");
-            return None;
-        };
+    /// Mounts a healthy disk for a node that has not started yet.
+    pub fn under(node: &Node) -> Self {
+        needs::root();
+        needs::fuse();
+        let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
         let below = node.scratch().path("below");
         for folder in [&below, &node.state_dir()] {
             std::fs::create_dir(folder).expect("the scratch directory should be writable");
@@ -130,7 +124,7 @@ impl BadDisk {
             std::fs::set_permissions(folder, closed)
                 .expect("the scratch directory should be writable");
         }
-        Some(Self::mount(device.into(), &below, node.state_dir()))
+        Self::mount(device.into(), &below, node.state_dir())
     }
 
     fn mount(device: OwnedFd, below: &Path, at: PathBuf) -> Self {

@@ -11,11 +11,9 @@ use crate::scratch::random_name;
 use crate::wait::{wait_for, wait_until};
 use crate::wire::Wire;
 
-/// Creates `COUNT` nodes. If daemons cannot run here, prints a skip message and returns `None`.
-pub fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    let made: Option<Vec<Node>> = (0..COUNT).map(|_| Node::for_test()).collect();
-    let made = made?.into_iter().map(Node::with_address).collect::<Vec<_>>();
-    Some(made.try_into().unwrap_or_else(|_| unreachable!("exactly COUNT nodes were created")))
+/// Creates `COUNT` nodes.
+pub fn nodes<const COUNT: usize>() -> [Node; COUNT] {
+    std::array::from_fn(|_| Node::for_test().with_address())
 }
 
 /// Starts the nodes as one cluster in which all are voters. The first node initializes it.

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::binaries::source_tree;
-use crate::node::{clean, is_root, own_address};
+use crate::node::{clean, own_address};
 use crate::packages::{MOUNT_POINT, debian_image};
-use crate::{Run, Scratch, skipped, wait_until};
+use crate::{Run, Scratch, needs, wait_until};
 
 /// The password of the user `rotator`.
 pub const ADMIN_PASSWORD: &str = "adm1n\"$pass";
@@ -25,16 +25,14 @@ pub struct Database {
 }
 
 impl Database {
-    /// Starts a new server. Reports a skip and returns `None` if that is not possible.
-    pub fn for_test(kind: &'static str) -> Option<Self> {
-        let Some(launcher) = is_root().then(|| launcher(kind)).flatten() else {
-            skipped(&format!("needs root and Debian's {kind}"));
-            return None;
-        };
+    /// Starts a new server.
+    pub fn for_test(kind: &'static str) -> Self {
+        needs::root();
+        let launcher = launcher(kind);
         let host = own_address().split_once(':').unwrap().0.to_owned();
         let mut database = Self { kind, host, launcher, data: Scratch::new(), server: None };
         database.start();
-        Some(database)
+        database
     }
 
     /// Starts the server with its earlier data, and waits until it accepts logins.
@@ -125,21 +123,21 @@ pub fn with_clients(databases: &[Database], shared: &Scratch) -> Command {
 }
 
 /// Returns the shell words that start `databases/run` for one kind of database.
-pub(crate) fn launcher(kind: &str) -> Option<String> {
+pub(crate) fn launcher(kind: &str) -> String {
     let script = source_tree().join("tests/src/databases/run");
-    Some(format!("'{}' {kind} '{}'", script.display(), image(kind)?.display()))
+    format!("'{}' {kind} '{}'", script.display(), image(kind).display())
 }
 
 /// Fetches a database's packages. Two of the images are shared with the certificate tests.
-fn image(kind: &str) -> Option<PathBuf> {
+fn image(kind: &str) -> PathBuf {
     let root = match kind {
         "postgres" => debian_image("postgresql", &["postgresql", "dash"]),
         "mariadb" => debian_image(kind, &["mariadb-server-core", "mariadb-client-core"]),
         _ => debian_image("tls-servers", &["nginx", "haproxy", "redis-server"]),
-    }?;
+    };
     // The guides' hosts see the image read-only, so its mount points must already exist.
     for name in ["dev", "etc"] {
         fs::create_dir_all(root.join(name)).unwrap();
     }
-    Some(root)
+    root
 }

@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -19,7 +19,7 @@ use crate::node::clean;
 use crate::packages::debian;
 use crate::run::Run;
 use crate::scratch::Scratch;
-use crate::wait::{WAIT_TIMEOUT, skipped, wait_until};
+use crate::wait::{WAIT_TIMEOUT, wait_until};
 
 /// The Debian packages for Docker Engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
@@ -69,49 +69,36 @@ pub struct Engine {
     child: Child,
 }
 
-fn run(program: &str, args: &[&str], at: &Path) -> Option<()> {
-    let output = Command::new(program).args(args).current_dir(at).output().ok()?;
-    output.status.success().then_some(())
+/// Returns the directory with the engine's programs.
+fn programs() -> PathBuf {
+    debian("docker", &PACKAGES)
 }
 
-/// Returns the directory with the engine's programs, or `None` if they are unavailable.
-fn programs() -> Option<PathBuf> {
-    static PROGRAMS: OnceLock<Option<PathBuf>> = OnceLock::new();
-    PROGRAMS.get_or_init(unpacked).clone()
-}
-
-/// Returns a command for the Docker CLI, or `None` if it is unavailable.
-pub fn docker() -> Option<Command> {
-    programs().map(|programs| clean(&programs.join("usr/bin/docker")))
-}
-
-fn unpacked() -> Option<PathBuf> {
-    debian("engine", &PACKAGES).filter(|own| own.join("usr/sbin/dockerd").exists())
+/// Returns a command for the Docker CLI.
+pub fn docker() -> Command {
+    clean(&programs().join("usr/bin/docker"))
 }
 
 impl Engine {
-    /// Starts an engine. If that is not possible, prints a skip message and returns `None`.
-    pub fn for_test() -> Option<Self> {
-        Self::together(1)?.pop()
+    /// Starts an engine.
+    pub fn for_test() -> Self {
+        Self::together(1).remove(0)
     }
 
     /// Starts an engine with the usual networking, including bridges, container names and published
     /// ports.
-    pub fn with_networks() -> Option<Self> {
-        Self::start(1, Networks::Bridges)?.pop()
+    pub fn with_networks() -> Self {
+        Self::start(1, Networks::Bridges).remove(0)
     }
 
     /// Starts `count` engines that can reach each other.
-    pub fn together(count: usize) -> Option<Vec<Self>> {
+    pub fn together(count: usize) -> Vec<Self> {
         Self::start(count, Networks::None)
     }
 
-    fn start(count: usize, networks: Networks) -> Option<Vec<Self>> {
-        let Some(programs) = programs() else {
-            skipped("needs Debian's docker.io package, which cannot be downloaded");
-            return None;
-        };
-        let hosts = Arc::new(Hosts::for_test(count)?);
+    fn start(count: usize, networks: Networks) -> Vec<Self> {
+        let programs = programs();
+        let hosts = Arc::new(Hosts::for_test(count));
         let start = |at| {
             let (scratch, hosts) = (Scratch::new(), Arc::clone(&hosts));
             let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
@@ -121,7 +108,7 @@ impl Engine {
         for engine in &engines {
             wait_until("the engine is ready", || engine.call("GET", "/_ping", "").is_some());
         }
-        Some(engines)
+        engines
     }
 
     /// Stops the engine and its containers, as a host shutdown would.
@@ -132,7 +119,7 @@ impl Engine {
 
     /// Starts the engine again with an empty `/run`, after running `before` in its namespace.
     pub fn boot(&mut self, before: &str) {
-        let programs = programs().expect("the engine packages were already unpacked");
+        let programs = programs();
         let mut command =
             command(&programs, &self.scratch, &self.hosts.host(self.at), self.networks);
         self.child = command.env("BEFORE", before).spawn().expect("the engine should start");
@@ -156,7 +143,7 @@ impl Engine {
 
     /// Returns a command for the Docker CLI from the same packages.
     pub fn client(&self) -> Command {
-        docker().expect("the engine packages were already unpacked")
+        docker()
     }
 
     /// Returns the engine's standard error output.
@@ -188,13 +175,9 @@ impl Engine {
         kill_process(Pid::from_child(&self.child), signal).expect("the engine should be running");
     }
 
-    /// Imports a busybox image and returns its name. If busybox is unavailable, prints a skip
-    /// message and returns `None`.
-    pub fn image(&self) -> Option<&'static str> {
-        let Some(programs) = debian("busybox", &["busybox-static"]) else {
-            skipped("needs Debian's busybox-static package, which cannot be downloaded");
-            return None;
-        };
+    /// Imports a busybox image and returns its name.
+    pub fn image(&self) -> &'static str {
+        let programs = debian("busybox", &["busybox-static"]);
         let (root, archive) = (self.scratch.path("image"), self.scratch.path("image.tar"));
         fs::create_dir_all(root.join("bin")).expect("the scratch directory should be writable");
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
@@ -209,7 +192,8 @@ impl Engine {
             symlink("busybox", link).expect("the scratch directory should be writable");
         }
         let archive = archive.to_str().expect("test paths are UTF-8");
-        run("tar", &["-cf", archive, "."], &root).expect("tar should succeed");
+        Run::of(Command::new("tar").args(["-cf", archive, "."]).current_dir(&root), b"")
+            .assert_ok();
         let bytes = fs::read(archive).expect("the archive should exist");
         let made = self.send(
             "POST",
@@ -218,7 +202,7 @@ impl Engine {
             &bytes,
         );
         assert!(made.as_ref().is_some_and(|made| made.status == 200), "{made:?}");
-        Some("box:1")
+        "box:1"
     }
 
     /// Sends an API request. Returns `None` if there is no response.

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::node::is_root;
+use crate::needs;
 use crate::scratch::random_number;
-use crate::wait::{skipped, wait_for, wait_until};
+use crate::wait::{wait_for, wait_until};
 
 /// A set of simulated hosts, which are removed on drop.
 pub struct Hosts {
@@ -24,13 +24,10 @@ fn ip(line: &str) {
 }
 
 impl Hosts {
-    /// Creates `count` hosts. If that is not possible, prints a skip message and returns `None`.
-    pub fn for_test(count: usize) -> Option<Self> {
-        let known = Command::new("ip").args(["netns", "list"]).output();
-        if !is_root() || !known.is_ok_and(|known| known.status.success()) {
-            skipped("needs root and network namespaces to simulate hosts");
-            return None;
-        }
+    /// Creates `count` hosts.
+    pub fn for_test(count: usize) -> Self {
+        needs::root();
+        needs::programs(&["ip"]);
         let hosts = wait_for("an unused test network", || {
             let [first, second, ..] = random_number().to_le_bytes();
             Self::claim([first & 1, second], count)
@@ -52,7 +49,7 @@ impl Hosts {
         (0..count).for_each(|at| {
             wait_until("the simulated host is connected", || hosts.is_connected(at))
         });
-        Some(hosts)
+        hosts
     }
 
     /// Checks connectivity using ARP, which the host's firewall does not drop.

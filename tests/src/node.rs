@@ -8,10 +8,11 @@ use std::process::Command;
 use crate::binaries;
 use crate::daemon::Daemon;
 use crate::hosts::{Hosts, on};
+use crate::needs;
 use crate::processes;
 use crate::run::Run;
 use crate::scratch::{Scratch, random_number};
-use crate::wait::{skipped, wait_until, wait_until_none};
+use crate::wait::{wait_until, wait_until_none};
 
 /// A test node with its own directories and socket.
 pub struct Node {
@@ -39,37 +40,22 @@ pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Returns whether a user can create user namespaces here. `as_user` configures a command to run as
-/// that user.
-pub fn has_user_namespaces(as_user: impl FnOnce(&mut Command)) -> bool {
-    let mut command = Command::new("unshare");
-    command.args(["--user", "--map-root-user", "--mount", "true"]);
-    as_user(&mut command);
-    command.output().is_ok_and(|output| output.status.success())
-}
-
 impl Node {
-    /// Creates a test node. A daemon needs root or user namespaces, so without either this prints a
-    /// skip message and returns `None`.
-    pub fn for_test() -> Option<Self> {
-        if !is_root() && !has_user_namespaces(|_| {}) {
-            skipped("needs root or user namespaces");
-            return None;
-        }
+    /// Creates a test node, whose daemon needs root or user namespaces.
+    pub fn for_test() -> Self {
+        needs::daemon();
         let mounts_before = processes::mounts();
         let scratch = Scratch::new();
-        let (log_segment_bytes, address, advertised) = (None, None, None);
-        let (host, program) = (None, None);
-        Some(Self {
+        Self {
             scratch,
             mounts_before,
-            log_segment_bytes,
-            address,
-            advertised,
-            host,
-            program,
+            log_segment_bytes: None,
+            address: None,
+            advertised: None,
+            host: None,
+            program: None,
             may_panic: false,
-        })
+        }
     }
 
     /// Gives the node a unique loopback address.

@@ -1,8 +1,6 @@
 //! A task that reads two secrets in a tight loop and reports any inconsistency.
 
-use std::process::Command;
-
-use crate::wait::skipped;
+use crate::needs;
 
 /// The reader script. Its task is granted the secrets `a` and `b`, which are always rotated
 /// together. For each change, it prints the value, the version, and when its last read of the
@@ -54,15 +52,11 @@ while True:
     seen, last = versions[1], begun
 "#;
 
-/// Returns the reader's command, which writes to `path` or else to standard output. Without Python,
-/// prints a skip message and returns `None`.
-pub fn command(path: Option<&str>) -> Option<Vec<String>> {
-    if Command::new("python3").arg("--version").output().is_err() {
-        skipped("needs python3");
-        return None;
-    }
+/// Returns the reader's command, which writes to `path` or else to standard output.
+pub fn command(path: Option<&str>) -> Vec<String> {
+    needs::programs(&["python3"]);
     let words = ["python3", "-c", READER].into_iter().chain(path);
-    Some(words.map(str::to_owned).collect())
+    words.map(str::to_owned).collect()
 }
 
 /// A change observed by a task.

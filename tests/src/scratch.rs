@@ -56,6 +56,13 @@ impl Drop for Scratch {
     }
 }
 
+/// Returns the directory where a failed test keeps its evidence, which outlives `.ci/sandbox`.
+pub fn failures_dir() -> PathBuf {
+    let dir = crate::binaries::target_dir().join("failures");
+    fs::create_dir_all(&dir).expect("the target directory should be writable");
+    dir
+}
+
 /// Returns a number that differs across calls and processes. The standard library seeds it from the
 /// kernel, which is good enough for tests but not for secrets.
 pub fn random_number() -> u64 {

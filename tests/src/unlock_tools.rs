@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::node::{clean, is_root};
+use crate::needs;
+use crate::node::clean;
 use crate::packages::debian_image;
-use crate::skipped;
 
 const PACKAGES: [&str; 8] =
     ["clevis", "socat", "ssss", "strace", "swtpm", "systemd", "tang", "tpm2-tools"];
@@ -27,17 +27,9 @@ pub struct UnlockTools {
 }
 
 impl UnlockTools {
-    /// Fetches the packages. Reports a skip and returns `None` if they cannot be used.
-    pub fn for_test() -> Option<Self> {
-        let tools = is_root().then(Self::fetch).flatten();
-        if tools.is_none() {
-            skipped("needs root, and Debian's swtpm, Tang and clevis");
-        }
-        tools
-    }
-
-    pub(crate) fn fetch() -> Option<Self> {
-        debian_image("unlock-tools", &PACKAGES).map(|image| Self { image })
+    pub fn for_test() -> Self {
+        needs::root();
+        Self { image: debian_image("unlock-tools", &PACKAGES) }
     }
 
     /// Returns a command that runs its arguments in a mount namespace with the packages installed.

@@ -6,11 +6,11 @@ mod client;
 mod openbao;
 
 pub use client::{Client, Connection, Reply};
-pub use openbao::{OpenBao, bao};
+pub use openbao::OpenBao;
 
-/// Creates `COUNT` nodes with the API port on. Reports a skip and returns `None` if they cannot run.
-pub fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    cluster::nodes().map(|nodes| nodes.map(serving))
+/// Creates `COUNT` nodes with the API port on.
+pub fn nodes<const COUNT: usize>() -> [Node; COUNT] {
+    cluster::nodes().map(serving)
 }
 
 /// Returns the address of a node's API port.

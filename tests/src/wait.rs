@@ -1,7 +1,6 @@
-//! Helpers for polling until a condition holds, and for reporting skipped tests.
+//! Helpers for polling until a condition holds.
 
 use std::fmt::Debug;
-use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -94,16 +93,4 @@ pub fn wait_until_lasting(what: &str, time: Duration, mut condition: impl FnMut(
         since = condition().then(|| since.unwrap_or_else(Instant::now));
         since.is_some_and(|since| since.elapsed() >= time)
     });
-}
-
-/// Reports that a test is skipped. This bypasses the harness's output capture, because a silent
-/// skip would hide a gap in coverage. `tests/skips.allowed` lists the skips that the gate accepts.
-pub fn skipped(reason: &str) {
-    // The harness names each thread after its test.
-    let thread = thread::current();
-    let name = thread.name().and_then(|name| name.rsplit("::").next());
-    let test = name.unwrap_or("unnamed thread");
-    // Use a single write, because other tests also write here. If stderr is closed, there is
-    // nowhere to report that.
-    std::io::stderr().write_all(format!("SKIPPED: {test}: {reason}\n").as_bytes()).ok();
 }

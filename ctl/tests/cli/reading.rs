@@ -1,7 +1,7 @@
 //! Tests for `secret read`, `secret edit`, `exec` and `export`, using the fake daemon.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
@@ -39,12 +39,8 @@ fn read_writes_exact_bytes_to_pipe_or_private_file() {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn read_to_terminal_requires_show() {
-    if Command::new("script").arg("--version").output().is_err() {
-        let text = "SKIPPED: read_to_terminal_requires_show: needs script";
-        writeln!(std::io::stderr(), "{text}").ok();
-        return;
-    }
     let fake = fake_with(&[("a", b"horse\x1b[2J")]);
     let screen = |flag: &str| {
         let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());

@@ -1,6 +1,6 @@
 //! Tests for the notices printed while waiting for a response.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
 use crate::fake::Fake;
@@ -25,12 +25,8 @@ fn prints_on_terminal(fake: &Fake, args: &str, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn slow_response_prints_notice_on_terminal() {
-    if Command::new("script").arg("--version").output().is_err() {
-        let text = "SKIPPED: slow_response_prints_notice_on_terminal: needs script";
-        writeln!(std::io::stderr(), "{text}").ok();
-        return;
-    }
     let fake = Fake::start();
     fake.state().node_list_hangs = true;
     // Before `swarm init`, the fake daemon reports that there is no leader.

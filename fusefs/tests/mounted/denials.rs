@@ -9,14 +9,13 @@ use coffer_fusefs::{
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use crate::{MountedSubtree, Recorder, can_mount, errno, file, fresh_id, path_in, started};
+use crate::{MountedSubtree, Recorder, errno, file, fresh_id, needs_mounts, path_in, started};
 
 // Covers cases 63, D49 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn all_write_operations_are_rejected() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let tree = &published.tree;
     let open =
@@ -52,10 +51,9 @@ fn all_write_operations_are_rejected() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn opens_are_denied_before_admission() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let recorder = Arc::new(Recorder::default());
     let system = started(Arc::<Recorder>::clone(&recorder));
     let id = fresh_id();
@@ -73,10 +71,9 @@ fn opens_are_denied_before_admission() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn audit_record_identifies_caller_and_version() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"first")]);
     drop(published.read("token"));
     published.system.replace(published.id, vec![file("token", 2, b"second")]).unwrap();
@@ -106,10 +103,9 @@ impl OpenObserver for PanickingObserver {
 
 // Covers cases D9, D30 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn open_fails_if_it_cannot_be_audited() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let losing: Arc<dyn OpenObserver> = Arc::new(Recorder { loses: true, ..Recorder::default() });
     for opens in [losing, Arc::new(PanickingObserver)] {
         let system = started(opens);
@@ -125,10 +121,9 @@ fn open_fails_if_it_cannot_be_audited() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn operations_on_unknown_subtree_fail() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let system: FileSystem = started(Arc::new(Recorder::default()));
     let id = fresh_id();
     assert_eq!(system.replace(id, vec![]), Err(PublishError::NotPublished));

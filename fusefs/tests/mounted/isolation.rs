@@ -17,8 +17,8 @@ use rustix::mount::{MountPropagationFlags, MoveMountFlags};
 use rustix::thread::UnshareFlags;
 
 use crate::{
-    MountedSubtree, Recorder, can_mount, can_mount_as_host_root, errno, file, fresh_id, path_in,
-    skip, started_for, wait_until,
+    MountedSubtree, Recorder, errno, file, fresh_id, needs_host_root, needs_mounts, path_in,
+    started_for, wait_until,
 };
 
 /// A new PID namespace, whose init process runs until this value is dropped.
@@ -61,10 +61,9 @@ impl Drop for Namespace {
 
 // Covers cases 62, D17 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn only_admitted_and_nested_namespaces_can_open_files() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let (inside, elsewhere) = (Namespace::new(), Namespace::new());
     published.system.admit(published.id, PidNamespace::of(inside.init).unwrap()).unwrap();
@@ -94,10 +93,9 @@ fn only_admitted_and_nested_namespaces_can_open_files() {
 
 // Covers case D27 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn file_permissions_apply_inside_the_namespace() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (12_345, 54_321, 0o440);
     let published = MountedSubtree::with(vec![token]);
@@ -120,7 +118,8 @@ fn in_private_mounts<R: Send>(
     published: &MountedSubtree,
     run: impl FnOnce(&Path) -> R + Send,
 ) -> R {
-    let place = std::env::temp_dir().join(format!("fusefs-{}", published.id.number()));
+    let name = format!("fusefs-{}-{}", std::process::id(), published.id.number());
+    let place = std::env::temp_dir().join(name);
     fs::create_dir(&place).unwrap();
     let result = thread::scope(|scope| {
         let attached = scope.spawn(|| {
@@ -140,10 +139,9 @@ fn in_private_mounts<R: Send>(
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn attached_subtree_is_restricted_and_hidden_from_host() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let before = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let (read, line, host) = in_private_mounts(&published, |place| {
@@ -166,10 +164,9 @@ fn attached_subtree_is_restricted_and_hidden_from_host() {
 
 // Covers case D23 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn subtree_cannot_reach_other_subtrees() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"mine")]);
     let other = fresh_id();
     published.system.publish(other, vec![file("token", 1, b"theirs")]).unwrap();
@@ -193,10 +190,9 @@ fn subtree_cannot_reach_other_subtrees() {
 
 // Covers case D50 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn hidden_root_is_accessible_only_to_the_daemon() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let root = published.system.root().try_clone_to_owned().unwrap();
     assert_eq!(fs::read_dir(path_in(&root, "")).unwrap().count(), 0);
@@ -211,10 +207,9 @@ fn hidden_root_is_accessible_only_to_the_daemon() {
 
 // Covers cases 67, D33 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn withdrawal_invalidates_private_mappings() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let program = "import mmap,sys\n\
         f=open(sys.argv[1],'rb')\n\
@@ -228,7 +223,7 @@ fn withdrawal_invalidates_private_mappings() {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn();
-    let Ok(mut child) = spawned else { return skip("python3 is needed to map a file") };
+    let mut child = spawned.expect("this test needs python3");
     let mut stdout = child.stdout.take().unwrap();
     let mut first = [0];
     stdout.read_exact(&mut first).unwrap();
@@ -243,14 +238,13 @@ fn withdrawal_invalidates_private_mappings() {
 
 // Covers cases D16, D42 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn forged_file_handle_is_rejected() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let open_by_handle = match std::env::consts::ARCH {
         "x86_64" => "304",
         "aarch64" => "265",
-        _ => return skip("the open_by_handle_at syscall number is unknown for this architecture"),
+        _ => panic!("the open_by_handle_at syscall number is unknown for this architecture"),
     };
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     // Keep the file open so that the kernel caches its node, which is the attacker's best case.
@@ -275,7 +269,7 @@ fn forged_file_handle_is_rejected() {
         .arg(path_in(&own, ""))
         .arg(ino.to_string())
         .output();
-    let Ok(output) = output else { return skip("perl is needed to forge a file handle") };
+    let output = output.expect("this test needs perl");
     let outcome = String::from_utf8(output.stdout).unwrap();
     let fault = String::from_utf8_lossy(&output.stderr);
     let no_export = fuser::InitFlags::FUSE_NO_EXPORT_SUPPORT.bits();
@@ -287,10 +281,9 @@ fn forged_file_handle_is_rejected() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn mounts_of_a_subtree_are_independent() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let second = published.system.tree_of(published.id).unwrap();
     let MountedSubtree { system, tree, .. } = published;
@@ -306,10 +299,9 @@ fn mounts_of_a_subtree_are_independent() {
 
 // Covers case D45 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn exclusive_superblock_denies_other_users_including_root() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let id = fresh_id();
     let alone = ExclusiveOwner { id, uid: 12_345, gid: 54_321 };
     let recorder = Arc::new(Recorder::default());
@@ -343,10 +335,9 @@ fn exclusive_superblock_denies_other_users_including_root() {
 
 // Covers case D15 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn file_system_detects_an_external_abort() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     assert!(!published.system.is_closed());
     let abort_file = published.system.abort_handle().unwrap();
@@ -356,10 +347,9 @@ fn file_system_detects_an_external_abort() {
 
 // Covers cases 66, D18, D19 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn passed_descriptor_is_readable_until_revoked() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let elsewhere = Namespace::new();
     let target = elsewhere.init.to_string();
@@ -391,10 +381,9 @@ fn flood(published: &MountedSubtree, is_over: &AtomicBool) {
 /// they would on any busy machine.
 // Covers case D21 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn request_flood_does_not_starve_other_tasks() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published =
         MountedSubtree::with((0..200).map(|n| file(&format!("f{n}"), 1, &[1; 4096])).collect());
     let other = fresh_id();

@@ -1,5 +1,5 @@
 //! Tests with real mounts, covering what a task can see and what other processes cannot. They need
-//! root and the FUSE device, and print a message when skipped.
+//! root and the FUSE device.
 
 #![cfg(test)]
 
@@ -10,7 +10,7 @@ mod reading;
 mod tmpfs_parity;
 mod waiting;
 
-use std::io::{self, Write as _};
+use std::io;
 use std::num::NonZeroUsize;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::PathBuf;
@@ -47,28 +47,19 @@ impl OpenObserver for Recorder {
     }
 }
 
-/// Returns whether FUSE can be mounted here, and prints the skip reason if not.
-fn can_mount() -> bool {
-    coffer_fusefs::probe().inspect_err(|error| skip(&error.to_string())).is_ok()
+#[track_caller]
+fn needs_mounts() {
+    coffer_fusefs::probe().expect("this test needs root and FUSE");
 }
 
-/// Like `can_mount`, but also requires the host's user namespace. Other user namespaces map only
+/// Like `needs_mounts`, but also requires the host's user namespace. Other user namespaces map only
 /// some users, and only the host's root may use file handles or abort connections.
-fn can_mount_as_host_root() -> bool {
+#[track_caller]
+fn needs_host_root() {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap();
     let is_host = map.split_whitespace().eq(["0", "0", "4294967295"]);
-    if !is_host {
-        skip("running in a user namespace");
-    }
-    is_host && can_mount()
-}
-
-fn skip(reason: &str) {
-    // Write directly, because the harness hides the output of passing tests. The thread is named
-    // after the test.
-    let test = thread::current();
-    let line = format!("SKIPPED: {}: {reason}\n", test.name().unwrap_or("mounted"));
-    io::stderr().write_all(line.as_bytes()).expect("stderr should be writable");
+    assert!(is_host, "this test cannot run in a user namespace");
+    needs_mounts();
 }
 
 fn started(opens: Arc<dyn OpenObserver>) -> FileSystem {

@@ -8,14 +8,13 @@ use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
 
-use crate::{can_mount, can_mount_as_host_root, file, path_in};
+use crate::{file, needs_host_root, needs_mounts, path_in};
 
 // Covers case D28 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn ram_files_keep_metadata_and_are_read_only() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (1234, 4321, 0o440);
     let files = RamFiles::publish(&[token, file("empty", 1, b"")]).unwrap();
@@ -41,10 +40,9 @@ fn ram_files_keep_metadata_and_are_read_only() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn ram_files_reject_duplicate_names() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let twice = [file("token", 1, b"x"), file("token", 2, b"y")];
     let fault = RamFiles::publish(&twice).err().unwrap();
     assert_eq!(fault.kind(), std::io::ErrorKind::AlreadyExists);
@@ -56,10 +54,9 @@ fn ram_files_reject_duplicate_names() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn ram_files_rotate_atomically_during_reads() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let value = |version: u64| vec![u8::try_from(version % 251).unwrap(); 3000];
     let both = |version| [file("a", version, &value(version)), file("b", version, &value(version))];
     let files = RamFiles::publish(&both(1)).unwrap();

@@ -8,7 +8,7 @@ use std::{fs, thread};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::{MountedSubtree, can_mount, can_mount_as_host_root, errno, file};
+use crate::{MountedSubtree, errno, file, needs_host_root, needs_mounts};
 
 fn names(path: impl AsRef<std::path::Path>) -> Vec<String> {
     let entries = fs::read_dir(path).unwrap();
@@ -16,10 +16,9 @@ fn names(path: impl AsRef<std::path::Path>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn file_has_expected_contents_mode_owner_and_mtime() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let mut token = file("token", 3, b"sesame");
     (token.uid, token.gid, token.mode) = (1234, 4321, 0o7640);
     let published = MountedSubtree::with(vec![token, file("empty", 1, b"")]);
@@ -34,10 +33,9 @@ fn file_has_expected_contents_mode_owner_and_mtime() {
 
 // Covers case D35 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn directory_lists_only_its_files_in_order() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(["c", "a", "b"].map(|name| file(name, 1, b"x")).to_vec());
     assert_eq!(names(published.path("")), ["a", "b", "c"]);
     assert_eq!(names(published.path("..data")), ["a", "b", "c"]);
@@ -50,10 +48,9 @@ fn directory_lists_only_its_files_in_order() {
 
 // Covers cases D22, D29, D37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn missing_and_overlong_names_return_errors() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"x")]);
     assert_eq!(published.read("other"), Err(Errno::NOENT));
     assert_eq!(published.read("token/below"), Err(Errno::NOTDIR));
@@ -67,10 +64,9 @@ fn missing_and_overlong_names_return_errors() {
 
 // Covers cases 65, D34 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn large_file_supports_random_access() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let bytes: Vec<u8> = (0_u32..500_000).map(|number| number.to_le_bytes()[1]).collect();
     let published = MountedSubtree::with(vec![file("long", 1, &bytes)]);
     assert_eq!(published.read("long"), Ok(bytes.clone()));
@@ -88,10 +84,9 @@ fn large_file_supports_random_access() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn xattrs_report_secret_id_and_version() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 3, b"x")]);
     let path = published.path("token");
     let get = |name: &str| {
@@ -111,10 +106,9 @@ fn xattrs_report_secret_id_and_version() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn statfs_reports_size_and_file_count() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("a", 1, &[1; 5000]), file("b", 1, b"x")]);
     let stats = rustix::fs::fstatvfs(&published.tree).unwrap();
     assert_eq!((stats.f_blocks, stats.f_bfree, stats.f_files, stats.f_namemax), (2, 0, 2, 255));
@@ -122,10 +116,9 @@ fn statfs_reports_size_and_file_count() {
 
 // Covers cases 64, D32 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn rotation_updates_paths_but_not_open_descriptors() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"first")]);
     let mut old = fs::File::open(published.path("token")).unwrap();
     assert_eq!(fs::metadata(published.path("token")).unwrap().len(), 5);
@@ -143,10 +136,9 @@ fn rotation_updates_paths_but_not_open_descriptors() {
 
 // Covers case 64 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn data_directory_descriptor_gives_a_consistent_snapshot() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let files = |version: u64| {
         let value = version.to_string();
         vec![file("cert", version, value.as_bytes()), file("key", version, value.as_bytes())]
@@ -164,10 +156,9 @@ fn data_directory_descriptor_gives_a_consistent_snapshot() {
 
 // Covers cases 64, D31 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn concurrent_reader_never_sees_torn_or_stale_data() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     // Each version repeats a single byte, and versions differ in length.
     let value = |version: u64| {
         let byte = u8::try_from(version % 251).unwrap();
@@ -207,10 +198,9 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
 
 // Covers cases 66, D37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn revocation_immediately_fails_open_descriptors() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
     let open = |name| fs::File::open(published.path(name)).unwrap();
     let (a, b) = (open("a"), open("b"));
@@ -228,10 +218,9 @@ fn revocation_immediately_fails_open_descriptors() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn withdrawal_immediately_fails_open_descriptors() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let opened = fs::File::open(published.path("token")).unwrap();
     let listed = fs::read_dir(published.path("")).unwrap();
@@ -250,10 +239,9 @@ fn withdrawal_immediately_fails_open_descriptors() {
 
 // Covers case D15 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn stopping_the_file_system_fails_all_mounts() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let opened = fs::File::open(published.path("token")).unwrap();
     let MountedSubtree { system, tree, .. } = published;
@@ -266,10 +254,9 @@ fn stopping_the_file_system_fails_all_mounts() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn nested_files_rotate_atomically_in_both_backends() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let names = ["token", "tls/cert", "tls/private/key"];
     let files =
         |version: u64| names.map(|name| file(name, version, version.to_string().as_bytes()));

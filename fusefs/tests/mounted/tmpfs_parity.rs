@@ -23,7 +23,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
 
-use crate::{MountedSubtree, can_mount_as_host_root, file, path_in};
+use crate::{MountedSubtree, file, needs_host_root, path_in};
 
 const NAMES: [&str; 13] = [
     "token",
@@ -294,10 +294,9 @@ fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
 
 // Covers cases 63, 65, 69, D34, D48, D49 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn system_calls_behave_as_on_tmpfs() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let long: Vec<u8> = (0..300_000_u32).map(|number| number.to_le_bytes()[0]).collect();
     let mut closed = file("closed", 1, b"nobody's");
     (closed.mode, closed.uid, closed.gid) = (0, 1234, 4321);

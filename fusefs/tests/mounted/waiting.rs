@@ -9,7 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
 use rustix::io::Errno;
 
-use crate::{MountedSubtree, can_mount, can_mount_as_host_root, errno, file, path_in};
+use crate::{MountedSubtree, errno, file, needs_host_root, needs_mounts, path_in};
 
 /// Returns whether `events` becomes readable within `ms` milliseconds.
 fn is_readable(events: &File, ms: u32) -> bool {
@@ -25,10 +25,9 @@ fn read_events(events: &File) -> String {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn polling_events_wakes_on_change_and_reports_versions() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("a", 1, b"x"), file("b", 7, b"y")]);
     let events = File::open(published.path("..events")).unwrap();
     assert!(!is_readable(&events, 0));
@@ -53,10 +52,9 @@ fn polling_events_wakes_on_change_and_reports_versions() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn events_file_is_readable_but_not_listed() {
-    if !can_mount() {
-        return;
-    }
+    needs_mounts();
     let published = MountedSubtree::with(vec![file("a", 3, b"x")]);
     assert_eq!(published.read("..events"), Ok(b"a 3\n".to_vec()));
     assert_eq!(published.read("..data/..events"), Err(Errno::NOENT));
@@ -69,10 +67,9 @@ fn events_file_is_readable_but_not_listed() {
 /// Applications that watch their files detect a rotation by the rename that replaces `..data`.
 // Covers case D36 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn inotify_sees_ram_file_rotation_as_a_rename() {
-    if !can_mount_as_host_root() {
-        return;
-    }
+    needs_host_root();
     let both = |version| vec![file("cert", version, b"c"), file("key", version, b"k")];
     let files = coffer_fusefs::ram::RamFiles::publish(&both(1)).unwrap();
     let tree = files.tree().unwrap();

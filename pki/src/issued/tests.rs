@@ -147,7 +147,11 @@ fn missing_changed_and_extra_records_are_detected() {
 
 proptest! {
     #[test]
-    fn decoded_records_reencode_identically(bytes in prop::collection::vec(any::<u8>(), 0..220)) {
+    fn decoded_records_reencode_identically(at in 0_usize..190, flip in any::<u8>()) {
+        // Random bytes would almost never decode.
+        let mut bytes = chain(3)[1].encode();
+        let at = at % bytes.len();
+        bytes[at] ^= flip;
         if let Some(record) = Record::decode(&bytes) {
             prop_assert_eq!(record.encode(), bytes);
         }

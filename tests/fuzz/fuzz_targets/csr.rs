@@ -1,4 +1,4 @@
-//! The libFuzzer entry point for `fuzz::targets::request`.
+//! The libFuzzer entry point for `fuzz::targets::csr`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::request(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::csr(data));

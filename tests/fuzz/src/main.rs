@@ -1,60 +1,76 @@
-//! A fuzzer that does not need libFuzzer, built as a test of the `tests` package. It runs every
-//! target, or those named in the arguments, for `COFFER_FUZZ_SECS` seconds each (default 1), one
-//! per CPU. If a target panics, the input is printed as hex. Set `COFFER_FUZZ_INPUT=HEX` to run
-//! only that input.
+//! A fuzzer that does not need libFuzzer, built as a test of the `tests` package. It runs each
+//! target for `COFFER_FUZZ_SECS` seconds of CPU time (default 1). If a target panics, the input is
+//! printed as hex. Set `COFFER_FUZZ_INPUT=HEX` to run only that input.
 
 mod mutate;
 mod targets;
 
 use std::fs;
-use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use coffer_tests::disk::random::SeededRng;
+use rustix::time::{ClockId, clock_gettime};
 
 use mutate::mutant;
-use targets::{ALL, FuzzTarget};
 
-fn main() -> ExitCode {
-    // Tools that enumerate tests pass `--list`. Report no tests, instead of running them.
-    if std::env::args().any(|word| word == "--list") {
-        return ExitCode::SUCCESS;
-    }
-    // Ignore options, which are meant for the standard test harness.
-    let named: Vec<String> =
-        std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let seconds = std::env::var("COFFER_FUZZ_SECS").ok().and_then(|text| text.parse().ok());
-    let time = Duration::from_secs(seconds.unwrap_or(1));
-    let seed = SeededRng::seed();
-    println!("COFFER_SEED={seed}, {time:?} for each target");
-    let is_wanted = |name: &str| named.is_empty() || named.iter().any(|wanted| wanted == name);
-    let wanted = Mutex::new(ALL.iter().filter(|(name, ..)| is_wanted(name)));
-    let is_sound = AtomicBool::new(true);
-    let work = || {
-        while let Some((name, target, vectors)) = next(&wanted) {
-            let inputs = match std::env::var("COFFER_FUZZ_INPUT") {
-                Ok(hex) => vec![from_hex(&hex)],
-                Err(_) => corpus(name, vectors),
-            };
-            if let Err(input) = fuzz(name, *target, &inputs, time, seed) {
-                println!("{name}: panic, COFFER_FUZZ_INPUT={}", hex(&input));
-                is_sound.store(false, Ordering::Relaxed);
-            }
+type FuzzTarget = fn(&[u8]);
+
+/// Defines a test for each target, with the golden vectors that seed it.
+macro_rules! fuzz_tests {
+    ($($name:ident: $vectors:expr,)*) => {$(
+        #[test]
+        fn $name() {
+            assert_survives(stringify!($name), targets::$name, &$vectors);
         }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    if is_sound.into_inner() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    )*};
 }
 
-/// Takes the next item from a shared iterator.
-fn next<T>(all: &Mutex<impl Iterator<Item = T>>) -> Option<T> {
-    all.lock().expect("the lock should not be poisoned").next()
+fuzz_tests! {
+    acme_json: [],
+    acme_jws: [],
+    audit: ["audit-record"],
+    ca_answer: [],
+    certificate: [],
+    csr: [],
+    disk_key: ["disk-key"],
+    dns: [],
+    join_token: [],
+    jwt: [],
+    keyring: ["keyring", "sealed-file"],
+    labels: [],
+    log_segment: ["log-segment"],
+    login: [],
+    name: [],
+    node: ["node", "sealed-file"],
+    object_id: [],
+    pem: [],
+    policy_file: [],
+    root: [],
+    snapshot: ["snapshot"],
+    strangers: [],
+    template: [],
+    vault_body: [],
+    vault_path: [],
+    workload: [],
+}
+
+fn assert_survives(name: &str, target: FuzzTarget, vectors: &[&str]) {
+    let seconds = std::env::var("COFFER_FUZZ_SECS").map_or(1, |text| text.parse().unwrap());
+    let seed = SeededRng::seed();
+    let inputs = match std::env::var("COFFER_FUZZ_INPUT") {
+        Ok(hex) => vec![from_hex(&hex)],
+        Err(_) => corpus(name, vectors),
+    };
+    if let Err(input) = fuzz(name, target, &inputs, Duration::from_secs(seconds), seed) {
+        panic!("COFFER_SEED={seed} found COFFER_FUZZ_INPUT={}", hex(&input));
+    }
+}
+
+/// Returns this thread's CPU time, so that a busy machine tries as many inputs as an idle one.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
 /// Runs a target on all inputs, and then on mutations until the time is up. Returns the input that
@@ -71,8 +87,10 @@ fn fuzz(
     if std::env::var_os("COFFER_FUZZ_INPUT").is_some() {
         return Ok(());
     }
-    let (mut rng, started, mut runs) = (SeededRng::new(seed), Instant::now(), 0_u64);
-    while started.elapsed() < time {
+    let mut rng = SeededRng::new(seed);
+    let deadline = cpu_time() + time;
+    let mut runs = 0_u64;
+    while cpu_time() < deadline {
         run(mutant(inputs, &mut rng))?;
         runs += 1;
     }

@@ -42,39 +42,6 @@ mod vault;
 pub use dns::dns;
 pub use vault::{vault_body, vault_path};
 
-/// A function that processes one fuzz input.
-pub type FuzzTarget = fn(&[u8]);
-
-/// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, FuzzTarget, &[&str]); 26] = [
-    ("acme_json", acme_json, &[]),
-    ("acme_jws", acme_jws, &[]),
-    ("audit", audit, &["audit-record"]),
-    ("ca_answer", ca_answer, &[]),
-    ("certificate", certificate, &[]),
-    ("csr", request, &[]),
-    ("disk_key", disk_key, &["disk-key"]),
-    ("dns", dns, &[]),
-    ("join_token", join_token, &[]),
-    ("jwt", jwt, &[]),
-    ("keyring", keyring, &["keyring", "sealed-file"]),
-    ("labels", labels, &[]),
-    ("log_segment", log_segment, &["log-segment"]),
-    ("login", login, &[]),
-    ("name", name, &[]),
-    ("node", node, &["node", "sealed-file"]),
-    ("object_id", object_id, &[]),
-    ("pem", pem, &[]),
-    ("policy_file", policy_file, &[]),
-    ("root", root, &[]),
-    ("snapshot", snapshot, &["snapshot"]),
-    ("strangers", strangers, &[]),
-    ("template", template, &[]),
-    ("vault_body", vault_body, &[]),
-    ("vault_path", vault_path, &[]),
-    ("workload", workload, &[]),
-];
-
 const DISK_KEY: [u8; 32] = [1; 32];
 const OPTIONS: Options =
     Options { segment_bytes: 32 << 10, batch_bytes: 8 << 10, keep_bytes: usize::MAX };
@@ -203,7 +170,7 @@ pub fn certificate(data: &[u8]) {
 }
 
 /// Fuzzes DER and PEM CSRs. Only the unmodified ones in the corpus are valid.
-pub fn request(data: &[u8]) {
+pub fn csr(data: &[u8]) {
     if csr::read(data).is_ok() {
         assert!(data.len() <= CSR_BYTES_MAX);
     }
@@ -227,7 +194,7 @@ pub fn ca_answer(data: &[u8]) {
 /// validated type or be rejected.
 pub fn strangers(data: &[u8]) {
     if let Ok(asked) = IssueNodeCertificateRequest::decode(data) {
-        request(&asked.csr);
+        csr(&asked.csr);
         join_token(asked.token.trim().as_bytes());
     }
     if let Ok(asked) = NodeCertificateStatusRequest::decode(data) {

@@ -3,19 +3,17 @@
 use std::fs;
 
 use coffer_tests::trace::regions;
-use coffer_tests::{KeyFiles, Node, Trace, skipped, wait_until, wait_until_none};
+use coffer_tests::{KeyFiles, Node, Trace, wait_until, wait_until_none};
 
 use super::scan::{find_traces, start_readable_daemon};
 
 // Covers case 38 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn keys_are_locked_and_excluded_from_dumps() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = start_readable_daemon(&node) else { return };
-    if daemon.log().contains("memory cannot be locked") {
-        skipped("the locked memory limit is too low");
-        return daemon.stop();
-    }
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
+    assert!(!daemon.log().contains("memory cannot be locked"), "raise the limit with ulimit -l");
     let keys = KeyFiles::of(&node);
     for (name, key) in [("disk", keys.disk_key.expose()), ("data", keys.keyring.newest().bytes)] {
         let found = Trace::of(key).matches_in(daemon.pid()).unwrap();
@@ -39,9 +37,10 @@ fn keys_are_locked_and_excluded_from_dumps() {
 
 // Covers case 37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn destroyed_data_key_is_erased_from_memory() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = start_readable_daemon(&node) else { return };
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
     node.secret("db", b"value");
     let old = Trace::of(KeyFiles::of(&node).keyring.newest().bytes);
     assert!(

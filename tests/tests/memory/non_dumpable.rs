@@ -7,8 +7,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use coffer_tests::node::{clean, has_user_namespaces, is_root};
-use coffer_tests::{Daemon, Node, Run, binaries, skipped, wait_until};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Daemon, Node, Run, binaries, needs, wait_until};
 use rustix::process::Signal;
 
 /// An unprivileged UID, which does not need an account.
@@ -25,7 +25,7 @@ fn after(first: &str, command: &Command) -> Command {
 // Covers case 37 in docs/attacks.md.
 #[test]
 fn crashing_daemon_never_dumps_core() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let unlimited = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
     let mut command = after(unlimited, &node.cofferd());
     // With a plain core pattern, a dump would be written to the working directory.
@@ -89,12 +89,10 @@ fn reading(pid: u32, file: &str) -> Run {
 // Covers case 37 in docs/attacks.md.
 #[test]
 fn same_user_cannot_read_daemon_memory() {
-    let Some(node) = Node::for_test() else { return };
-    if !has_user_namespaces(|command| {
+    let node = Node::for_test();
+    needs::user_namespaces(|command| {
         as_user(command);
-    }) {
-        return skipped("needs user namespaces to run a rootless daemon");
-    }
+    });
     let daemon = rootless(&node);
     for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
         let run = reading(daemon.child.id(), file);

@@ -4,22 +4,18 @@ use std::fs;
 use std::hint::black_box;
 
 use coffer_tests::trace::{MemoryMatch, may_read_memory_of, random_text};
-use coffer_tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
+use coffer_tests::{Daemon, Node, Run, Trace, needs, wait_until, wait_until_none};
 use data_encoding::HEXLOWER;
 
 /// The value sizes to test: a short password, just over a page, and close to the maximum.
 const SIZES: [usize; 3] = [40, 5_000, 500_000];
 
-/// Starts a daemon whose memory we can read. If we lack permission, prints a skip message and
-/// returns `None`.
-pub(crate) fn start_readable_daemon<'a>(node: &'a Node) -> Option<Daemon<'a>> {
+/// Starts a daemon whose memory we can read.
+pub(crate) fn start_readable_daemon<'a>(node: &'a Node) -> Daemon<'a> {
+    needs::root();
     let daemon = node.start_cluster();
-    if !may_read_memory_of(daemon.pid()) {
-        skipped("cannot read another process's memory (needs root with CAP_SYS_PTRACE)");
-        daemon.stop();
-        return None;
-    }
-    Some(daemon)
+    assert!(may_read_memory_of(daemon.pid()), "this test needs CAP_SYS_PTRACE");
+    daemon
 }
 
 /// Finds a trace in the daemon and its helpers, excluding the tasks themselves.
@@ -57,9 +53,10 @@ fn refused(run: Run, text: &str) {
 
 // Covers case 37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn api_calls_leave_no_value_in_memory() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = start_readable_daemon(&node) else { return };
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
     for size in SIZES {
         let trace = Trace::new();
         let value = trace.value(size);
@@ -107,9 +104,10 @@ fn configs(node: &Node, value: &[u8]) {
 
 // Covers case 37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn batch_create_and_key_rotation_leave_no_plaintext() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = start_readable_daemon(&node) else { return };
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
     let trace = Trace::new();
     let folder = node.scratch().path("many");
     fs::create_dir(&folder).unwrap();
@@ -131,12 +129,11 @@ fn batch_create_and_key_rotation_leave_no_plaintext() {
 
 // Covers case 37 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_secrets_stay_only_in_guarded_pages() {
-    let Some(node) = Node::for_test() else { return };
-    if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-        return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
-    }
-    let Some(daemon) = start_readable_daemon(&node) else { return };
+    needs::fuse();
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
     let (first, second, third) = (Trace::new(), Trace::new(), Trace::new());
     node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
     // The task repeatedly prints the file's length, which identifies the version.
@@ -163,12 +160,11 @@ fn task_secrets_stay_only_in_guarded_pages() {
 /// The task's init process reads the value in order to pass it to the command, and must then erase
 /// its own copy.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn env_secret_is_erased_from_helper_processes() {
-    let Some(node) = Node::for_test() else { return };
-    if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-        return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
-    }
-    let Some(daemon) = start_readable_daemon(&node) else { return };
+    needs::fuse();
+    let node = Node::for_test();
+    let daemon = start_readable_daemon(&node);
     // Use text, because an environment variable cannot hold arbitrary bytes.
     let trace = Trace::of(random_text().repeat(9).as_bytes());
     node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();

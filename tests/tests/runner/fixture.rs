@@ -25,7 +25,7 @@ pub(crate) const ROOT: TaskUser = TaskUser::NamespacedRoot { base: BASE };
 
 /// The path prefix for world-executable copies of this binary. Tasks cannot see the usual temporary
 /// directories.
-const COPIES: &str = "/var/lib/coffer-runner-test-";
+const COPIES: &str = "/var/cache/coffer-runner-test-";
 
 /// Returns the path of this binary's copy, even when called from the copy itself.
 pub(crate) fn program() -> &'static str {

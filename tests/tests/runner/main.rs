@@ -1,7 +1,7 @@
 //! Tests the process runner with real tasks on a real kernel: as root, as root in a user namespace,
 //! and from an unprivileged daemon. This test has its own `main`, because the runner re-executes
-//! its own binary. It needs root, and prints a skip message otherwise. `cargo test --test runner --
-//! PART` runs the tests whose names contain `PART`.
+//! its own binary. It accepts the standard harness's basic options, and every test is ignored by
+//! default.
 
 mod cases;
 mod fixture;
@@ -10,6 +10,8 @@ mod reach;
 mod rootless;
 mod stops;
 mod times;
+
+use coffer_tests::needs;
 
 use std::panic::catch_unwind;
 use std::process::ExitCode;
@@ -26,41 +28,54 @@ fn main() -> ExitCode {
     match first {
         Some("launch") => coffer_runner::launch::main(),
         Some("daemon-to-kill") => fixture::daemon_to_kill(&arguments[1]),
-        Some("inside-user-namespace") => run(&[rootless::CASES], ""),
+        Some("inside-user-namespace") => run(rootless::CASES),
         Some("attack") => fixture::attack(&arguments[1..]),
-        Some("resolver") => run(&[reach::RESOLVER], ""),
-        Some("without-privilege") => run(&[rootless::WITHOUT_PRIVILEGE], ""),
+        Some("resolver") => run(reach::RESOLVER),
+        Some("without-privilege") => run(rootless::WITHOUT_PRIVILEGE),
         Some("time") => times::time_launches(),
-        // Tools that enumerate tests pass `--list`. Report no tests, instead of running them.
-        Some("--list") => ExitCode::SUCCESS,
-        _ if !rustix::process::geteuid().is_root() => {
-            coffer_tests::skipped("needs root");
-            println!("\ntest result: ok. 0 passed; 0 failed; all need root\n");
-            ExitCode::SUCCESS
-        }
-        _ => {
-            let program = fixture::Installed::new();
-            let part = arguments.iter().find(|word| !word.starts_with('-'));
-            let outcome = run(&[cases::CASES, reach::CASES, stops::CASES], part.map_or("", |p| p));
-            drop(program);
-            outcome
-        }
+        _ => run_selected(&arguments),
     }
 }
 
-/// Runs the cases whose names contain `part`, and reports in the format of the standard harness.
-fn run(tables: &[&[(&str, Case)]], part: &str) -> ExitCode {
+/// Lists, ignores or runs the tests that the arguments select, as the standard harness would.
+fn run_selected(arguments: &[String]) -> ExitCode {
+    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
+    let is_filter = |argument: &&String| !argument.starts_with('-') && *argument != "terse";
+    let filters: Vec<&String> = arguments.iter().filter(is_filter).collect();
+    let mut selected = [cases::CASES, reach::CASES, stops::CASES].concat();
+    selected.retain(|(name, _)| {
+        let matches =
+            |filter: &&String| if has("--exact") { name == filter } else { name.contains(*filter) };
+        filters.is_empty() || filters.iter().any(matches)
+    });
+    if has("--list") {
+        selected.iter().for_each(|(name, _)| println!("{name}: test"));
+        return ExitCode::SUCCESS;
+    }
+    if !needs::runs_ignored_tests() {
+        println!("\nrunning {} tests", selected.len());
+        for (name, _) in &selected {
+            println!("test {name} ... ignored, needs root: run .ci/run");
+        }
+        println!("\ntest result: ok. 0 passed; 0 failed; {} ignored\n", selected.len());
+        return ExitCode::SUCCESS;
+    }
+    needs::root();
+    let _program = fixture::Installed::new();
+    run(&selected)
+}
+
+/// Runs the cases, and reports in the format of the standard harness.
+fn run(cases: &[(&str, Case)]) -> ExitCode {
     // Become non-dumpable, like the daemon.
     let hardened = rustix::process::DumpableBehavior::NotDumpable;
     rustix::process::set_dumpable_behavior(hardened).unwrap();
     // Share one runtime, because shutting it down would cancel the task that reaps the last helper.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let cases = tables.iter().copied().flatten().copied();
-    let (chosen, others): (Vec<_>, Vec<_>) = cases.partition(|(name, _)| name.contains(part));
-    println!("\nrunning {} tests", chosen.len());
+    println!("\nrunning {} tests", cases.len());
     let start = Instant::now();
     let mut failed = 0;
-    for (name, case) in &chosen {
+    for (name, case) in cases {
         let outcome = catch_unwind(|| {
             runtime.block_on(async {
                 tokio::time::timeout(LIMIT, case()).await.expect("the test case timed out")
@@ -70,11 +85,9 @@ fn run(tables: &[&[(&str, Case)]], part: &str) -> ExitCode {
         failed += usize::from(outcome.is_err());
     }
     println!(
-        "\ntest result: {}. {} passed; {failed} failed; 0 ignored; 0 measured; {} filtered out; \
-         finished in {:.2}s\n",
+        "\ntest result: {}. {} passed; {failed} failed; 0 ignored; finished in {:.2}s\n",
         if failed == 0 { "ok" } else { "FAILED" },
-        chosen.len() - failed,
-        others.len(),
+        cases.len() - failed,
         start.elapsed().as_secs_f64()
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -105,10 +105,7 @@ async fn secrets_cannot_be_unmounted_or_written() {
 }
 
 async fn setup_does_not_access_the_secrets_mount() {
-    let Some((mount, device)) = silent_mount() else {
-        coffer_tests::skipped("needs /dev/fuse");
-        return;
-    };
+    let (mount, device) = silent_mount().expect("FUSE should be available");
     let prepared = launch(&shell(DYNAMIC, "exit 9"), mount).await.unwrap();
     let mut task = prepared.start().await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(9));

@@ -1,5 +1,7 @@
 //! Tests stopping tasks, and that nothing is left behind no matter how a task or the daemon exits.
 
+use coffer_tests::needs;
+
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -215,10 +217,7 @@ async fn rootless_cases_pass() {
     let as_somebody = |command: &mut Command| {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
-    if !coffer_tests::node::has_user_namespaces(as_somebody) {
-        let reason = "unprivileged user namespaces are disabled";
-        return coffer_tests::skipped(reason);
-    }
+    needs::user_namespaces(as_somebody);
     let somebody = UNPRIVILEGED_UID.to_string();
     let namespaces: &[&str] = &["unshare", "--user", "--map-root-user", "--mount"];
     for (prefix, table) in [(namespaces, "inside-user-namespace"), (&[], "without-privilege")] {

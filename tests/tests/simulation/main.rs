@@ -2,8 +2,7 @@
 //! determines the faults and the operator's commands, so the same seed gives the same run. The
 //! daemons run their real code, including TLS.
 //!
-//! `COFFER_SIM_SEED=17 cargo test -p coffer-tests --test simulation one_seed -- --nocapture`
-//! `COFFER_SIM_SEEDS=500 cargo test -p coffer-tests --test simulation many_seeds -- --nocapture`
+//! `docs/notes/simulation.md` shows how to run one seed or many.
 //!
 //! Each seed runs in its own process, because some libraries keep global counters.
 

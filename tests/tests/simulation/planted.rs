@@ -13,8 +13,7 @@ const SEEDS: u64 = 24;
 /// messages that it is expected to cause.
 type BugCase = (&'static str, u64, &'static [&'static str]);
 
-/// Bugs that are always tested.
-const ALWAYS: [BugCase; 2] = [
+const CONSISTENCY_BUGS: [BugCase; 2] = [
     // openraft may notice the missing entries first, and stop that manager. Such a seed takes ten
     // times as long, because it times out waiting for all managers to make progress.
     (
@@ -24,11 +23,12 @@ const ALWAYS: [BugCase; 2] = [
     ),
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
-/// Bugs that are tested only if `COFFER_PLANTED_SEEDS` is set.
-const ON_REQUEST: [BugCase; 8] = [
+const MEMBERSHIP_BUGS: [BugCase; 3] = [
     ("demoted-voter-rejected", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
     ("peer-key-used-too-early", 1, &["accept no writes", "unsettled: "]),
     ("desired-role-treated-as-actual", 1, &["still has its disks", "accept no writes"]),
+];
+const STATE_BUGS: [BugCase; 5] = [
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
     ("snapshot-omits-newest", 1, &["is gone"]),
     ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
@@ -38,14 +38,27 @@ const ON_REQUEST: [BugCase; 8] = [
 ];
 
 #[test]
-fn simulation_finds_planted_bugs() {
-    if !cfg!(debug_assertions) {
-        let reason = "needs planted bugs, which release builds do not have";
-        return coffer_tests::skipped(reason);
-    }
-    let optional_bugs = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &ON_REQUEST);
+#[ignore = "slow: run .ci/run"]
+fn simulation_finds_planted_consistency_bugs() {
+    assert_finds(&CONSISTENCY_BUGS);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn simulation_finds_planted_membership_bugs() {
+    assert_finds(&MEMBERSHIP_BUGS);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn simulation_finds_planted_state_bugs() {
+    assert_finds(&STATE_BUGS);
+}
+
+fn assert_finds(bugs: &[BugCase]) {
+    coffer_tests::needs::planted_bugs();
     let mut found_by = 0;
-    for (bug, first, words) in ALWAYS.iter().chain(optional_bugs) {
+    for (bug, first, words) in bugs {
         let start = Instant::now();
         // Count a failure only if it has one of the expected messages.
         let shows_it = |seed| {

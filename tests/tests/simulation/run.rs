@@ -268,7 +268,8 @@ pub fn run(seed: u64) -> RunResult {
     let calls = lock(&stage().calls).clone();
     invariant_history_is_linearizable(&calls);
     if !lock(&stage().wrong).is_empty() {
-        let kept = std::env::temp_dir().join(format!("coffer-simulated-{seed}.txt"));
+        let kept =
+            coffer_tests::scratch::failures_dir().join(format!("coffer-simulated-{seed}.txt"));
         std::fs::write(&kept, history::text(&calls)).expect("the history file is writable");
         println!("seed {seed}: the history is in {}", kept.display());
     }

@@ -10,15 +10,18 @@ use crate::run;
 
 /// The number of seeds to run, unless `COFFER_SIM_SEEDS` overrides it.
 pub(crate) const SEEDS: u64 = 6;
+/// The seed of a single run, unless `COFFER_SIM_SEED` overrides it.
+const DEFAULT_SEED: u64 = 7;
 /// The seed that is run twice to check determinism.
 const REPEATED_SEED: u64 = 20;
 /// The real-time limit for one seed. A task that retries without sleeping stops simulated time, so
 /// without a limit the run would never end.
 const SPIN_TIMEOUT: Duration = Duration::from_mins(15);
 
+/// The other tests run this one in child processes.
 #[test]
-fn one_seed() {
-    let Some(seed) = number("COFFER_SIM_SEED") else { return };
+fn one_seed_keeps_every_invariant() {
+    let seed = number("COFFER_SIM_SEED").unwrap_or(DEFAULT_SEED);
     // Use a new thread, because the test's thread may already have drawn random numbers.
     let (done, result) = mpsc::channel();
     thread::spawn(move || done.send(run::run(seed)).ok());
@@ -31,6 +34,7 @@ fn one_seed() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn many_seeds_keep_every_invariant() {
     let first = number("COFFER_SIM_FIRST").unwrap_or(1);
     let end = first + number("COFFER_SIM_SEEDS").unwrap_or(SEEDS);
@@ -63,6 +67,7 @@ fn many_seeds_keep_every_invariant() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn the_same_seed_gives_the_same_run() {
     let (one, other) = thread::scope(|scope| {
         let one = scope.spawn(|| child(REPEATED_SEED, None));
@@ -79,7 +84,7 @@ fn number(variable: &str) -> Option<u64> {
 /// Returns the command that reproduces a seed.
 fn again(seed: u64) -> String {
     format!(
-        "COFFER_SIM_SEED={seed} cargo test -p coffer-tests --test simulation one_seed -- --nocapture"
+        "COFFER_SIM_SEED={seed} cargo test -p coffer-tests --test simulation one_seed -- --include-ignored --nocapture"
     )
 }
 
@@ -88,7 +93,12 @@ fn again(seed: u64) -> String {
 pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
     let own = std::env::current_exe().expect("this program has a path");
     let ran = Command::new(own)
-        .args(["seeds::one_seed", "--exact", "--nocapture"])
+        .args([
+            "seeds::one_seed_keeps_every_invariant",
+            "--exact",
+            "--include-ignored",
+            "--nocapture",
+        ])
         .env("COFFER_SIM_SEED", seed.to_string())
         .env_remove("COFFER_SIM_TELL")
         .envs(bug.map(|bug| ("COFFER_PLANTED", bug)))

@@ -1,6 +1,6 @@
 //! Checks that wire messages, unsafe code, the clock and randomness are confined to specific files.
 
-use crate::tree::{FOLDERS, File, assert_none, rust_files};
+use crate::tree::{File, assert_none, rust_files};
 
 /// The paths that convert between wire messages and validated types. No other code may use wire
 /// messages.
@@ -56,15 +56,6 @@ fn named_by_product_outside(places: &[&str], is_named: impl Fn(&str) -> bool) ->
         .flat_map(|file| file.product_lines().map(move |(number, line)| (file, number, line)));
     let named = lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_named(line));
     named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
-}
-
-#[test]
-fn top_level_directories_are_known() {
-    let entries = std::fs::read_dir(coffer_tests::binaries::source_tree()).unwrap().flatten();
-    let folders = entries.filter(|entry| entry.path().is_dir());
-    let names = folders.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let unknown = names.filter(|name| !FOLDERS.contains(&name.as_str()));
-    assert_none("unknown top-level directories", unknown.collect());
 }
 
 #[test]

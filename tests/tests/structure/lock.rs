@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use coffer_tests::binaries::source_tree;
-use coffer_tests::{packages, skipped};
+use coffer_tests::packages;
 
 use crate::manifests::{BUILT_WITH, dependencies, product};
 use crate::tree::{assert_none, read};
@@ -148,16 +148,14 @@ fn duplicate_crate_versions_have_a_reason() {
 }
 
 #[test]
+#[ignore = "needs cargo-deny: run .ci/interop packaging"]
 fn cargo_deny_accepts_licenses_bans_and_sources() {
-    let Some(tool) = packages::conda("cargo-deny", "cargo-deny=0.19.0") else {
-        return skipped("cargo-deny needs micromamba and conda-forge");
-    };
-    let run = |command: &mut Command| command.current_dir(source_tree()).output().unwrap();
-    // The check also reads the crates of other targets, which a build does not download.
-    if !run(Command::new(env!("CARGO")).args(["fetch", "--locked"])).status.success() {
-        return skipped("cannot download the crates of other targets");
-    }
+    let tool = packages::conda("cargo-deny", "0.19.0");
     let args = ["--frozen", "check", "--deny", "warnings", "licenses", "bans", "sources"];
-    let checked = run(Command::new(tool.join("bin/cargo-deny")).args(args));
+    let checked = Command::new(tool.join("bin/cargo-deny"))
+        .args(args)
+        .current_dir(source_tree())
+        .output()
+        .unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use coffer_tests::binaries::source_tree;
 
-/// The only directories allowed at the top level.
-pub(crate) const FOLDERS: &[&str] = &[
+/// The top-level directories to read.
+const SOURCE_DIRS: &[&str] = &[
     ".cargo",
     ".ci",
-    ".git",
+    ".config",
     ".github",
     "ctl",
     "docs",
@@ -17,7 +17,6 @@ pub(crate) const FOLDERS: &[&str] = &[
     "packaging",
     "pki",
     "proto",
-    "target",
     "tests",
     "vault",
 ];
@@ -59,17 +58,12 @@ pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(source_tree().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// Reads a file if it exists.
-pub(crate) fn read_if_exists(path: &str) -> Option<String> {
-    fs::read_to_string(source_tree().join(path)).ok()
-}
-
 /// Returns all Rust files.
 pub(crate) fn rust_files() -> Vec<File> {
     files().into_iter().filter(|file| file.path.ends_with(".rs")).collect()
 }
 
-/// Returns all text files, except those that belong to cargo and git.
+/// Returns all text files, except generated ones and those of editors and other tools.
 pub(crate) fn files() -> Vec<File> {
     let root = source_tree();
     let mut files = Vec::new();
@@ -91,7 +85,8 @@ pub(crate) fn files() -> Vec<File> {
 fn is_source(folder: &Path) -> bool {
     // The rules do not apply to generated files.
     let is_built = folder.iter().any(|name| name == "target" || name == "generated");
-    !is_built && folder.iter().next().is_none_or(|top| top != ".git")
+    let top = folder.iter().next().and_then(|name| name.to_str()).unwrap_or_default();
+    !is_built && SOURCE_DIRS.contains(&top)
 }
 
 /// Reports all findings of a rule at once.

@@ -63,7 +63,8 @@ fn everything(folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn restore_recovers_the_whole_cluster_on_an_empty_node() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let daemon = old.start_cluster();
     old.secret("pw", b"first");
     old.coffer_reading(&["secret", "rotate", "pw", "-"], b"a secret that comes back").assert_ok();
@@ -131,7 +132,8 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn damaged_or_foreign_backup_is_rejected_without_changes() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let daemon = old.start_cluster();
     for n in 0..3 {
         old.coffer_reading(&["config", "create", &format!("c{n}"), "-"], &[n; 100_000]).assert_ok();
@@ -189,9 +191,11 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn follower_saves_backups_and_old_managers_must_rejoin() {
-    let (Some(first), Some(second)) = (Node::for_test(), Node::for_test()) else { return };
-    let Some(new) = Node::for_test() else { return };
+    let first = Node::for_test();
+    let second = Node::for_test();
+    let new = Node::for_test();
     let (one, two) = (first.start_cluster(), second.start());
     let joining = |node: &Node| {
         let output = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
@@ -236,8 +240,9 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
 
 /// Deriving a key from a passphrase is slow by design, and far slower on an overloaded host.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn save_waits_for_a_slow_key_derivation() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let pass = file(&node, "pass.txt", b"a passphrase of some length\n");
     let path = text(&node.scratch().path("cluster.age"));
@@ -256,7 +261,7 @@ fn save_waits_for_a_slow_key_derivation() {
 
 #[test]
 fn generated_key_pair_encrypts_and_decrypts_a_backup() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let [key, backup] = ["key.txt", "cluster.age"].map(|name| text(&node.scratch().path(name)));
     let client = binaries::install(&binaries::coffer(), node.scratch());
@@ -280,7 +285,7 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn invalid_save_request_writes_no_file() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let path = text(&node.scratch().path("cluster.age"));
     let short = file(&node, "short.txt", b"short\n");
@@ -299,7 +304,7 @@ fn invalid_save_request_writes_no_file() {
     run.refused(&format!("{path} already exists; nothing was saved"));
     daemon.stop();
     // A node that is not in a cluster has nothing to save.
-    let empty = Node::for_test().unwrap();
+    let empty = Node::for_test();
     let daemon = empty.start();
     let run = empty.coffer(&["backup", "save", "-r", RECIPIENT, &path.replace(".age", ".2")]);
     assert!(run.stderr.contains("not a swarm manager"), "{run:?}");

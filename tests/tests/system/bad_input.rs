@@ -9,8 +9,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt;
 
-use coffer_tests::node::is_root;
-use coffer_tests::{Node, Run, binaries, skipped};
+use coffer_tests::{Node, Run, binaries, needs};
 
 /// The ID of an unprivileged user, which does not need an account.
 const UNPRIVILEGED_UID: u32 = 61_237;
@@ -30,7 +29,7 @@ fn contents(node: &Node) -> String {
 // Covers case 1 in docs/attacks.md.
 #[test]
 fn secret_names_follow_swarm_rules() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = contents(&node);
     let too_long = "n".repeat(65);
@@ -50,7 +49,7 @@ fn secret_names_follow_swarm_rules() {
 // Covers case 2 in docs/attacks.md.
 #[test]
 fn name_conflicts_are_case_insensitive() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"value");
     let before = contents(&node);
@@ -64,7 +63,7 @@ fn name_conflicts_are_case_insensitive() {
 
 #[test]
 fn value_sizes_follow_swarm_limits() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = contents(&node);
     let create = |source: &str, value: &[u8]| {
@@ -98,7 +97,7 @@ fn sizes_in_a_task(node: &Node) -> String {
 
 #[test]
 fn unreadable_file_errors_name_the_file() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = contents(&node);
     let create = |file: &str| node.coffer(&["secret", "create", "value", file]);
@@ -118,7 +117,7 @@ fn unreadable_file_errors_name_the_file() {
 
 #[test]
 fn not_found_errors_match_swarm() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("there", b"value");
     let before = contents(&node);
@@ -146,7 +145,7 @@ fn not_found_errors_match_swarm() {
 // Covers case 1 in docs/attacks.md.
 #[test]
 fn service_validation_follows_swarm_rules() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let before = contents(&node);
@@ -176,7 +175,7 @@ fn service_validation_follows_swarm_rules() {
 
 #[test]
 fn commands_before_init_explain_what_to_do() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let file = node.scratch().file("value", b"value").display().to_string();
     for args in [
@@ -211,7 +210,7 @@ fn commands_before_init_explain_what_to_do() {
 
 #[test]
 fn second_init_is_rejected_with_swarms_error() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let before = contents(&node);
@@ -227,7 +226,7 @@ fn second_init_is_rejected_with_swarms_error() {
 
 #[test]
 fn init_with_invalid_address_creates_no_cluster() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     for (address, text) in [
         (
@@ -245,11 +244,10 @@ fn init_with_invalid_address_creates_no_cluster() {
 
 // Covers case 8 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unprivileged_user_is_denied_with_a_hint() {
-    if !is_root() {
-        return skipped("needs root to act as another user");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let (coffer, _) = binaries::installed(node.scratch());

@@ -15,11 +15,13 @@ use search::Marker;
 
 // Covers case 57 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn values_do_not_leak_with_text_logs() {
     check_for_leaks("text");
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn values_do_not_leak_with_json_logs() {
     check_for_leaks("json");
 }
@@ -32,7 +34,7 @@ fn start_with_trace_logs<'a>(node: &'a Node, format: &str) -> Daemon<'a> {
 }
 
 fn check_for_leaks(format: &str) {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let markers = [Marker::new(), Marker::new()];
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {

@@ -23,9 +23,9 @@ fn cluster(node: &Node) -> PathBuf {
 }
 
 /// Returns a stopped node that has run three times, so that its log has three segments.
-fn stopped_cluster() -> Option<Node> {
+fn stopped_cluster() -> Node {
     // Keep segments small, because each start reads them in full.
-    let node = Node::for_test()?.with_log_segments_of(64 << 10);
+    let node = Node::for_test().with_log_segments_of(64 << 10);
     node.start_cluster().stop();
     for life in 0..2 {
         let daemon = node.start();
@@ -34,7 +34,7 @@ fn stopped_cluster() -> Option<Node> {
         }
         daemon.stop();
     }
-    Some(node)
+    node
 }
 
 fn read(node: &Node, name: &str) -> Vec<u8> {

@@ -30,7 +30,7 @@ use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
-use coffer_tests::{Daemon, Node, Run, wait_until};
+use coffer_tests::{Daemon, Node, Run, needs, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ const UNPRIVILEGED_UID: u32 = 61_241;
 /// Follows a secret through its usual lifecycle.
 #[test]
 fn secret_lifecycle_survives_a_daemon_kill() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let output = node.coffer(&["swarm", "init"]).assert_ok();
     assert!(output.starts_with("Swarm initialized: current node ("), "{output}");
@@ -129,7 +129,7 @@ fn remove_service_and_secrets(node: &Node) {
 
 #[test]
 fn sigint_and_sigterm_both_shut_down_cleanly() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     for signal in [Signal::INT, Signal::TERM] {
         let ended = node.start().stop_with(signal);
         assert!(ended.status.success(), "{signal:?}: {}", ended.log);
@@ -139,7 +139,7 @@ fn sigint_and_sigterm_both_shut_down_cleanly() {
 
 #[test]
 fn daemon_flags_can_be_set_in_the_environment() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let mut command = coffer_tests::node::clean(&coffer_tests::binaries::cofferd());
     let address = coffer_tests::node::own_address();
     command.env("COFFERD_STATE_DIR", node.state_dir()).env("COFFERD_RUN_DIR", node.run_dir());
@@ -161,11 +161,10 @@ fn daemon_flags_can_be_set_in_the_environment() {
 
 // Covers case D10 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn failure_to_lock_memory_is_logged() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to drop the capability to lock memory");
-    }
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.cofferd();
     let mut shell = coffer_tests::node::clean(Path::new("sh"));
     let lines =
@@ -180,11 +179,10 @@ fn failure_to_lock_memory_is_logged() {
 
 /// An operator may create the group only after starting the daemon.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn group_created_after_startup_gets_socket_access() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to give a group access to the socket");
-    }
+    needs::root();
+    let node = Node::for_test();
     let groups = node.scratch().file("group", b"root:x:0:\n");
     let daemon = node.cofferd();
     let mut shell = coffer_tests::node::clean(Path::new("unshare"));
@@ -205,7 +203,7 @@ fn group_created_after_startup_gets_socket_access() {
 
 #[test]
 fn leave_keeps_only_the_files_listed_in_help() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     node.coffer(&["swarm", "leave", "--force"]).assert_ok();
@@ -220,7 +218,7 @@ fn leave_keeps_only_the_files_listed_in_help() {
 
 #[test]
 fn stale_socket_is_replaced() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     node.start_cluster().kill();
     assert!(node.socket().exists());
     let daemon = node.start();

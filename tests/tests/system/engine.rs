@@ -14,7 +14,7 @@ mod tutorial;
 pub(crate) mod volumes;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::{Node, cluster, faketime, skipped, wait_for, wait_until};
+use coffer_tests::{Node, cluster, faketime, wait_for, wait_until};
 use serde_json::Value;
 
 use images::{containers, states};
@@ -23,8 +23,8 @@ const DAY: i64 = 86_400;
 const PORT: u16 = 2377;
 
 /// Returns a manager that listens on an address the engine can reach.
-fn manager(engine: &Engine) -> Option<Node> {
-    Some(Node::for_test()?.listening_at(&engine.host(PORT)))
+fn manager(engine: &Engine) -> Node {
+    Node::for_test().listening_at(&engine.host(PORT))
 }
 
 fn inspect(by: &Node, id: &str) -> Value {
@@ -42,9 +42,10 @@ fn worker(by: &Node) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn engine_joins_as_worker_and_is_drained_and_removed() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = manager(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = manager(&engine);
     let daemon = node.start_cluster();
     let refused = engine.join(&engine.host(PORT), &cluster::token(&node, "manager"));
     assert!(refused.body.contains("a Docker Engine can only join as a worker"), "{refused:?}");
@@ -95,14 +96,12 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
 /// The manager issues the certificate with its clock 75 days behind, so four fifths of the lifetime
 /// have already passed. The engine should renew it as usual and continue over new connections.
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn an_engine_renews_its_certificate() {
-    let Some(engine) = Engine::for_test() else { return };
-    if faketime::library().is_none() {
-        return skipped("needs libfaketime to shift the clock");
-    }
-    let Some(node) = manager(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = manager(&engine);
     let node = {
-        let environment = faketime::environment(&node).expect("libfaketime is installed");
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
     };
     faketime::step(&node, -75 * DAY);
@@ -123,10 +122,11 @@ const READER: &str = "echo reads $(cat /run/secrets/pw) $(cat /etc/conf) $(cat /
     while :; do sleep 0.1; done";
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(image) = engine.image() else { return };
-    let Some(node) = manager(&engine) else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
+    let node = manager(&engine);
     let daemon = node.start_cluster();
     let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
@@ -195,9 +195,10 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn joining_with_dockers_token_explains_the_mistake() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some([coffer, joiner]) = cluster::nodes::<2>() else { return };
+    let engine = Engine::for_test();
+    let [coffer, joiner] = cluster::nodes::<2>();
     let _daemons = (coffer.start_cluster(), joiner.start());
     let docker = format!("{}:{PORT}", engine.address());
     let init = serde_json::json!({ "ListenAddr": docker, "AdvertiseAddr": docker });

@@ -1,8 +1,7 @@
 //! Injects seeded faults into real managers behind proxies while clients run continuously. The
 //! resulting history must be linearizable, and every manager must make progress afterward.
 //!
-//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 cargo test -p coffer-tests --test system faults:: --
-//! --nocapture`
+//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 .ci/long faults`
 
 mod checks;
 mod clients;
@@ -17,6 +16,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coffer_tests::disk::random::SeededRng;
+use coffer_tests::needs;
 
 use history::Call;
 use wgl::Verdict;
@@ -28,25 +28,24 @@ const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
 
 // Covers cases 44, 46 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn three_managers_stay_linearizable_under_faults() {
     run::<3>("three_managers_stay_linearizable_under_faults", SHORT);
 }
 
 // Covers cases 44, 46 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn five_managers_stay_linearizable_under_faults() {
     run::<5>("five_managers_stay_linearizable_under_faults", SHORT_OF_FIVE);
 }
 
 /// Without libfaketime, the tests above silently omit clock faults. This test makes that visible.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn faketime_shifts_a_single_process_clock() {
-    let Some(node) = coffer_tests::Node::for_test() else { return };
-    let Some(environment) = coffer_tests::faketime::environment(&node) else {
-        return coffer_tests::skipped(
-            "needs libfaketime, which is not installed and cannot be downloaded",
-        );
-    };
+    let node = coffer_tests::Node::for_test();
+    let environment = coffer_tests::faketime::environment(&node);
     coffer_tests::faketime::step(&node, -3_600);
     let seconds = |environment: Vec<(String, String)>| {
         let mut date = std::process::Command::new("date");
@@ -66,17 +65,14 @@ fn length(short: Duration) -> Duration {
 }
 
 fn run<const COUNT: usize>(test: &str, short: Duration) {
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root: the proxies identify a caller through /proc");
-    }
+    needs::root();
     let length = length(short);
     let seed = SeededRng::seed();
     println!(
-        "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --nocapture",
+        "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --ignored --nocapture",
         length.as_secs().div_ceil(60)
     );
     let nodes = ring::nodes::<COUNT>();
-    let Some(nodes) = nodes else { return };
     let ring = ring::FaultyCluster::form(&nodes, seed);
     let mut rng = SeededRng::new(seed);
     let make = || injector::inject_faults(&ring, &mut rng, length);
@@ -106,7 +102,8 @@ fn judge(test: &str, calls: &[Call], mut wrong: Vec<String>, seed: u64) {
         clients::KEYS
     );
     if !wrong.is_empty() {
-        let kept: PathBuf = std::env::temp_dir().join(format!("coffer-{test}-{seed}.txt"));
+        let kept: PathBuf =
+            coffer_tests::scratch::failures_dir().join(format!("coffer-{test}-{seed}.txt"));
         std::fs::write(&kept, history::text(calls)).expect("the history file is writable");
         wrong.truncate(20);
         panic!("seed {seed}, history in {}:\n{}", kept.display(), wrong.join("\n"));

@@ -114,7 +114,7 @@ fn the_newest_format_has_a_golden_directory() {
         return assert!(folder.join(LENGTHS).exists(), "{NEWEST} is missing");
     }
     assert!(!folder.exists(), "{NEWEST} already exists; a new format needs a new directory");
-    let node = Node::for_test().unwrap();
+    let node = Node::for_test();
     fill(&node.with_log_segments_of(64 << 10), &folder);
 }
 

@@ -1,49 +1,41 @@
 //! Tests secret delivery on the kernels of long-term-support distributions, using `tests/vm/run`.
 
 use std::fs;
-use std::process::Command;
 
 use coffer_tests::processes::first_with_argument;
 use coffer_tests::supervisor::kill_daemon;
-use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, binaries, needs, packages, wait_for, wait_until};
 
-/// The exit status of `tests/vm/run` when it cannot download what it needs.
-const UNAVAILABLE: i32 = 77;
 const ISOLATIONS: [&str; 3] = ["shared", "strict", "memory"];
 /// A script that prints the secret whenever it changes.
 const READER: &str = "while sleep 0.2; do read now </run/secrets/pw; \
     [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done";
 
 #[test]
+#[ignore = "needs Linux 6.1: run .ci/run"]
 fn secrets_are_delivered_on_linux_6_1() {
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped(
-            "needs root, so that the guest's root can read this host's files",
-        );
-    }
-    let output = Command::new(binaries::source_tree().join("tests/vm/run"))
-        .env("COFFER_VM_CACHE", binaries::folder())
-        .env("COFFER_VM_CLOCK", "instructions")
-        .arg("6.1")
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "kernels::opens_are_authorized_across_rotation_and_daemon_restart"])
-        .output()
-        .unwrap();
-    if output.status.code() == Some(UNAVAILABLE) {
-        return coffer_tests::skipped(
-            "needs an x86-64 host that can download Debian's QEMU and kernel",
-        );
-    }
+    run_in_guest("kernels::opens_are_authorized_across_rotation_and_daemon_restart");
+}
+
+/// Runs one of this program's tests as root in a virtual machine with Linux 6.1.
+pub(crate) fn run_in_guest(test: &str) {
+    needs::later_tier("QEMU");
+    // The guest's root must be able to read this host's files.
+    needs::root();
+    let mut guest = packages::online(&binaries::source_tree().join("tests/vm/run"));
+    guest.env("COFFER_VM_CACHE", packages::downloads()).env("COFFER_VM_CLOCK", "instructions");
+    guest.arg("6.1").arg(std::env::current_exe().unwrap());
+    let output = guest.args(["--include-ignored", "--exact", test]).output().unwrap();
     let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && log.contains(" 1 passed"), "{log}");
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn opens_are_authorized_across_rotation_and_daemon_restart() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs root and /dev/fuse");
-    }
+    needs::root();
+    needs::fuse();
+    let node = Node::for_test();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"one");

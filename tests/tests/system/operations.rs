@@ -20,9 +20,9 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coffer_tests::Node;
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::wait::StopOnDrop;
+use coffer_tests::{Node, needs};
 
 use journal::Journal;
 use machine::{Machine, Vote};
@@ -38,11 +38,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const ALLOWANCE: Duration = Duration::from_secs(20);
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn majority_accepts_writes_during_random_commands_and_faults() {
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to reset another process's connections");
-    }
-    let Some(nodes) = coffer_tests::cluster::nodes::<NODES>() else { return };
+    needs::root();
+    let nodes = coffer_tests::cluster::nodes::<NODES>();
     let size = std::env::var("COFFER_OPERATIONS")
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
     let seed = SeededRng::seed();
@@ -234,7 +233,7 @@ impl Drop for Cluster<'_> {
         println!("{}{} acknowledged writes", self.journal.summary(), self.writes.total());
         if thread::panicking() {
             let name = format!("coffer-operations-{}", coffer_tests::scratch::random_name());
-            let folder = std::env::temp_dir().join(name);
+            let folder = coffer_tests::scratch::failures_dir().join(name);
             for (at, machine) in self.machines.iter_mut().enumerate() {
                 machine.preserve(&folder.join(at.to_string()));
             }

@@ -11,7 +11,7 @@ mod upgrade;
 use std::time::{Duration, Instant};
 
 use coffer_tests::wait::WAIT_TIMEOUT;
-use coffer_tests::{BadDisk, Node, binaries};
+use coffer_tests::{BadDisk, Node, binaries, needs};
 
 /// The time limit for finding a bug on two busy CPUs.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ impl Planted {
     }
 
     fn node(&self) -> Node {
-        let node = Node::for_test().expect("the test has checked that a node can run");
+        let node = Node::for_test();
         let environment: Vec<(&str, &str)> =
             self.bug.iter().map(|bug| ("COFFER_PLANTED", *bug)).collect();
         node.running(binaries::cofferd(), &environment).accepting_panics(self.bug.is_some())
@@ -43,32 +43,15 @@ impl Planted {
     }
 
     fn disk(&self, node: &Node) -> BadDisk {
-        BadDisk::under(node).expect("the test has checked that FUSE is available")
+        BadDisk::under(node)
     }
-}
-
-/// Returns whether this build includes the planted bugs. If it does not, reports the test as
-/// skipped.
-fn has_bugs() -> bool {
-    if !cfg!(debug_assertions) {
-        coffer_tests::skipped("needs planted bugs, which release builds do not have");
-    }
-    cfg!(debug_assertions)
 }
 
 /// Runs a check once without a bug, and once with each of `bugs`.
 fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
-    if !has_bugs() {
-        return;
-    }
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped(
-            "needs root for faulty disks and for running programs as other users",
-        );
-    }
-    if !std::path::Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs /dev/fuse: faulty disks are FUSE file systems");
-    }
+    needs::planted_bugs();
+    needs::root();
+    needs::fuse();
     for bug in std::iter::once(None).chain(bugs.iter().copied().map(Some)) {
         let start = Instant::now();
         let verdict = run(&Planted { bug });

@@ -40,17 +40,18 @@ const SEGMENT_BYTES: u32 = 128 << 10;
 const CALM: Duration = Duration::from_secs(10);
 
 #[test]
-fn nothing_is_lost_stuck_or_leaked_in_production() {
+#[ignore = "needs Consul: run .ci/interop consul"]
+fn mixed_workloads_survive_faults_and_a_restore() {
     let minutes = std::env::var("COFFER_PRODUCTION_MINUTES")
         .map_or(0, |text| text.parse().expect("COFFER_PRODUCTION_MINUTES is a number"));
-    let Some(hosts) = Hosts::for_test(NODES) else { return };
-    let Some(engines) = Engine::together(if minutes == 0 { 1 } else { 2 }) else { return };
+    let hosts = Hosts::for_test(NODES);
+    let engines = Engine::together(if minutes == 0 { 1 } else { 2 });
     let node = |at: usize| {
-        let node = engines.get(at).map_or_else(Node::for_test, node_beside)?;
-        Some(node.on_host(&hosts, at).with_log_segments_of(SEGMENT_BYTES))
+        let node = engines.get(at).map_or_else(Node::for_test, node_beside);
+        node.on_host(&hosts, at).with_log_segments_of(SEGMENT_BYTES)
     };
-    let Some(nodes) = (0..NODES).map(node).collect::<Option<Vec<_>>>() else { return };
-    let Some(path) = programs::install(nodes[0].scratch(), &["bao", "consul"]) else { return };
+    let nodes: Vec<Node> = (0..NODES).map(node).collect();
+    let path = programs::install(nodes[0].scratch(), &["bao", "consul"]);
     let seed = SeededRng::seed();
     println!(
         "repeat with: COFFER_SEED={seed} COFFER_PRODUCTION_MINUTES={minutes} .ci/long production"

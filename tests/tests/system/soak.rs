@@ -3,8 +3,7 @@
 //! never stop on its own. openraft has an open bug here (#2116: entries can be purged before they
 //! are applied). The submodules cover long-running tasks and sustained attacks.
 //!
-//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 cargo test --release -p coffer-tests --test
-//! system soak:: -- --nocapture`
+//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 .ci/long soak`
 
 mod strangers;
 mod tasks;
@@ -66,9 +65,10 @@ fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &A
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
     let length = length();
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT_BYTES));
     let mut daemons = form(&nodes);
     for node in &nodes {

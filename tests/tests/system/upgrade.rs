@@ -13,7 +13,7 @@ use std::thread;
 
 use coffer_tests::scratch::random_name;
 use coffer_tests::wait::StopOnDrop;
-use coffer_tests::{Daemon, Node, binaries, cluster, skipped, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, binaries, cluster, needs, wait_for, wait_until};
 
 use crate::access::people::words;
 use crate::backup::{IDENTITY, RECIPIENT};
@@ -21,14 +21,15 @@ use fleet::{Build, Fleet, MANAGERS, Orphans, WORKER};
 use load::Load;
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn rolling_upgrade_loses_no_read_task_or_write() {
-    if !coffer_tests::node::is_root() || !crate::has_fuse() {
-        return skipped("needs root and /dev/fuse");
-    }
-    let (Some(nodes), Some(reader)) = (cluster::nodes::<4>(), load::reader()) else { return };
+    needs::root();
+    needs::fuse();
+    let nodes = cluster::nodes::<4>();
+    let reader = load::reader();
     let from = std::env::var_os("COFFER_UPGRADE_FROM").map(PathBuf::from);
     let is_long = from.is_some();
-    let old = Build::copy("old", &from.unwrap_or_else(binaries::programs));
+    let old = Build::copy("old", &from.unwrap_or_else(|| binaries::programs().to_owned()));
     let new = Build::copy("new", &binaries::programs());
     if is_long {
         let same = Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
@@ -128,7 +129,7 @@ impl Backup {
     }
 
     fn assert_restores(&self, build: &Build) {
-        let node = build.provision(Node::for_test().unwrap());
+        let node = build.provision(Node::for_test());
         let _orphans = Orphans(std::slice::from_ref(&node));
         let supervisor = Daemon::start(&node, node.supervisor());
         let key = node.scratch().file("key.txt", IDENTITY.as_bytes());

@@ -6,10 +6,10 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
-#[cfg(target_env = "gnu")]
+#[cfg(all(feature = "jemalloc", target_env = "gnu"))]
 use tikv_jemallocator::Jemalloc;
-// Only the client is built for macOS and musl, and it does not need jemalloc's speed.
-#[cfg(not(target_env = "gnu"))]
+// Neither an unoptimized build nor the client for macOS and musl needs jemalloc's speed.
+#[cfg(not(all(feature = "jemalloc", target_env = "gnu")))]
 use std::alloc::System as Jemalloc;
 
 use crate::wipe;
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(Heap::of(pages), Heap::Jemalloc);
     }
 
-    #[cfg(target_env = "gnu")]
+    #[cfg(all(feature = "jemalloc", target_env = "gnu"))]
     #[test]
     fn jemalloc_settings_take_effect() {
         let mut heaps: libc::c_uint = 0;

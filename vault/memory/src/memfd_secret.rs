@@ -74,18 +74,11 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs memfd_secret: run .ci/run"]
     fn contents_are_readable_through_a_duplicated_descriptor() {
         for len in [1, 4_096, 100_000] {
             let bytes = vec![0x5a; len];
-            let file = match make(&bytes) {
-                Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
-                    eprintln!(
-                        "SKIPPED: contents_are_readable_through_a_duplicated_descriptor: memfd_secret is not available"
-                    );
-                    return;
-                }
-                made => made.unwrap(),
-            };
+            let file = make(&bytes).expect("the kernel should have secretmem.enable=1");
             let again = file.try_clone().unwrap();
             drop(file);
             assert!(read(again.as_fd(), |found| found == bytes).unwrap(), "{len}");

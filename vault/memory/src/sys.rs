@@ -192,7 +192,7 @@ pub fn new_session_keyring() -> io::Result<()> {
 /// Returns freed memory to the kernel, for use after the brief peaks caused by startup and
 /// snapshots.
 pub fn release_free_memory() {
-    #[cfg(target_env = "gnu")]
+    #[cfg(all(feature = "jemalloc", target_env = "gnu"))]
     // SAFETY: this jemalloc command has no input or output and does not affect memory in use. The
     // result is ignored because the pages are released shortly afterward anyway.
     unsafe {
@@ -208,7 +208,7 @@ pub fn release_free_memory() {
 }
 
 /// The name of the jemalloc command that purges all arenas.
-#[cfg(target_env = "gnu")]
+#[cfg(all(feature = "jemalloc", target_env = "gnu"))]
 const PURGE_ALL: &std::ffi::CStr = c"arena.4096.purge";
 
 /// Tunes the C library's allocator, which holds the sealed values. Using few arenas limits idle

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn without_systemd_nothing_is_sent() {
+    fn notify_without_a_socket_does_not_panic() {
         notify(None, READY);
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use coffer_core::access::{CALLS, CallRule, Kind, Role, Verb};
 use coffer_proto::v1;
 use coffer_tests::wire::{field, number};
-use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
+use coffer_tests::{Node, Wire, cluster, needs, wait_for, wait_until};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -69,8 +69,9 @@ fn ask<T: Message + Default>(wire: &Wire, call: &str, request: impl Message) -> 
 const BROKEN: &[u8] = &[0xff];
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn every_call_requires_login_and_permission() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let person = Person::new("pat").invited(&node, "");
     let (known, unknown) = (person.wire(&node), stranger(&node, &person));
@@ -104,8 +105,9 @@ fn every_call_requires_login_and_permission() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn failed_logins_and_stolen_signatures_write_no_log_entry() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "--role admin --names *");
     let own = alice.wire(&node);
@@ -137,15 +139,19 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
         all.contains("is not registered").then_some(all)
     });
     let remote = as_root(&node, "audit --call login --format {{.Address}}");
-    assert!(remote.lines().all(|address| address.starts_with("127.")), "{remote}");
+    assert!(
+        !remote.is_empty() && remote.lines().all(|address| address.starts_with("127.")),
+        "{remote}"
+    );
     let logged =
         logins.lines().filter(|line| line.contains("Access/Login ") && !line.contains("Login 0 "));
     assert_eq!(logged.count(), 1, "{logins}");
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn revocation_applies_on_all_managers_and_closes_streams() {
-    let Some(nodes) = serving_nodes::<2>() else { return };
+    let nodes = serving_nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let dev = Person::new("dev").invited(&nodes[0], "--role reader --names other");
     nodes[0].secret("shop-db", b"value");
@@ -192,8 +198,9 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn responses_hide_what_the_caller_may_not_see() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let wire = Person::new("aude").invited(&node, "--role auditor --names shop-*").wire(&node);
     node.secret("shop-db", b"value");
@@ -235,8 +242,9 @@ fn responses_hide_what_the_caller_may_not_see() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn reader_sees_hidden_holders_and_the_daemon_version() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let reader = Person::new("rita").invited(&node, "--role reader --names shop-*");
     node.secret("shop-db", b"value");
@@ -249,8 +257,9 @@ fn reader_sees_hidden_holders_and_the_daemon_version() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn authorization_precedes_plugin_calls_and_value_comparisons() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let plugins = node.scratch().path("plugins");
     fs::create_dir(&plugins).unwrap();
     let plugin = UnixListener::bind(plugins.join("safe.sock")).unwrap();
@@ -285,8 +294,9 @@ fn authorization_precedes_plugin_calls_and_value_comparisons() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     node.secret("shop-db", b"value");
@@ -314,8 +324,9 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn service_wait_uses_one_stream_that_revocation_closes() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").assert_ok();
@@ -343,11 +354,10 @@ fn service_wait_uses_one_stream_that_revocation_closes() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn remote_connection_uses_one_descriptor() {
-    let Some([node]) = serving_nodes() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to list the daemon's descriptors");
-    }
+    needs::root();
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let count = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
@@ -361,8 +371,9 @@ fn remote_connection_uses_one_descriptor() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn connection_opened_before_login_stays_unauthenticated() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let own = rcgen::generate_simple_self_signed([]).unwrap();
@@ -386,8 +397,9 @@ fn connection_opened_before_login_stays_unauthenticated() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn request_ids_are_per_caller_and_changes_exclude_reads() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     let create = |name: &[u8]| {
@@ -409,8 +421,9 @@ fn request_ids_are_per_caller_and_changes_exclude_reads() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
-    let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
+    let [node] = cluster::nodes().map(serving);
     let _daemon = node.start_cluster();
     let ([issuer, forger], job) =
         ([(); 2].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));

@@ -1,14 +1,15 @@
 //! Tests permissions and logins across restarts, key rotations, a restore and quorum loss. Also
 //! covers local users on a manager.
 
-use coffer_tests::node::{clean, is_root};
-use coffer_tests::{Node, Operator, Run, binaries, cluster, skipped};
+use coffer_tests::node::clean;
+use coffer_tests::{Node, Operator, Run, binaries, cluster, needs};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn access_state_survives_rotation_restart_and_restore() {
-    let Some([old, new]) = serving_nodes() else { return };
+    let [old, new] = serving_nodes();
     let daemon = old.start_cluster();
     old.secret("db", b"value");
     let alice = Person::new("alice").invited(&old, "--role reader --names db");
@@ -42,8 +43,9 @@ fn access_state_survives_rotation_restart_and_restore() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn remote_users_get_status_but_no_data_without_quorum() {
-    let Some(nodes) = serving_nodes::<2>() else { return };
+    let nodes = serving_nodes::<2>();
     let mut daemons = cluster::form(&nodes);
     nodes[0].secret("db", b"value");
     let alice = Person::new("alice").invited(&nodes[0], "--role developer --names *");
@@ -56,11 +58,10 @@ fn remote_users_get_status_but_no_data_without_quorum() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn local_group_access_can_be_replaced_with_an_identity() {
-    if !is_root() {
-        return skipped("needs root to call as another user");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"shop");
     node.secret("bank-db", b"bank");
@@ -95,11 +96,10 @@ fn local_group_access_can_be_replaced_with_an_identity() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn container_root_counts_as_root_without_a_user_namespace() {
-    if !is_root() {
-        return skipped("needs root to call as another user");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let _opens_the_socket = Operator::of(&node);
     let coffer = binaries::installed(node.scratch()).0;

@@ -10,8 +10,9 @@ use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, ser
 const WHO: &str = "whoami --format {{.Identity}}";
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn invitation_is_single_use_and_bound_to_its_cluster() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let line = as_root(&node, "access invite -q alice");
     let (alice, mallory) = (Person::new("alice"), Person::new("mallory"));
@@ -32,8 +33,9 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn login_is_private_revocable_and_survives_a_dead_address() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let (folder, copy) = (alice.session_folder(), alice.home().path("copy"));
@@ -63,8 +65,9 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn new_api_root_requires_a_new_login_line() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let line = as_root(&node, "access login-line --rotate --yes");

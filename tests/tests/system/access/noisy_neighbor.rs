@@ -152,10 +152,11 @@ fn term(node: &Node) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn noisy_neighbor_does_not_block_other_teams() {
     let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
-    let Some(nodes) = serving_nodes::<3>() else { return };
-    let Some(_) = coffer_tests::engine::docker() else { return };
+    let nodes = serving_nodes::<3>();
+    let _ = coffer_tests::engine::docker();
     let nodes = nodes.map(|node| {
         let settings = [
             ("COFFERD_API_ADDR", api_addr(&node)),

@@ -5,17 +5,16 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use coffer_tests::hosts::Hosts;
-use coffer_tests::{Node, Run, Scratch, binaries, packages, skipped, wait_for};
+use coffer_tests::{Node, Run, Scratch, binaries, packages, wait_for};
 
 use crate::access::issuer::certified;
 use crate::access::people::{Background, LOGIN_ENDED, Person, as_root, refused, serving};
 
 #[test]
+#[ignore = "needs oidc-provider: run .ci/run"]
 fn oidc_login_works_by_invitation_or_group() {
-    let Some(packages) = packages::npm("oidc-provider", &["oidc-provider@9.16"]) else {
-        return skipped("needs Node.js and npm's oidc-provider, which cannot be downloaded");
-    };
-    let Some(hosts) = Hosts::for_test(2) else { return };
+    let packages = packages::npm("oidc-provider", &["oidc-provider@9.16.1"]);
+    let hosts = Hosts::for_test(2);
     let (folder, script) =
         (Scratch::new(), binaries::source_tree().join("tests/tests/system/access/provider.mjs"));
     certified(&hosts.outside(), &folder);
@@ -23,7 +22,7 @@ fn oidc_login_works_by_invitation_or_group() {
     provider.arg("serve").arg(packages).arg(hosts.outside()).current_dir(folder.folder());
     let _provider =
         Background(provider.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-    let node = serving(Node::for_test().unwrap().on_host(&hosts, 0));
+    let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     let (url, ca) = (

@@ -8,24 +8,14 @@ use std::process::{Child, Command, Stdio};
 use coffer_tests::hosts::on;
 use coffer_tests::node::clean;
 pub(crate) use coffer_tests::vault_api::{api_addr, serving};
-use coffer_tests::{Node, Run, Scratch, binaries, engine, skipped, wait_until};
+use coffer_tests::{Node, Run, Scratch, binaries, engine, needs, wait_until};
 
 /// The exit code of `coffer` when its session is no longer valid.
 pub(crate) const LOGIN_ENDED: Option<i32> = Some(4);
 
-/// Returns `COUNT` local nodes that serve the remote API. Reports a skip and returns `None` if they
-/// cannot run or SSH is missing.
-pub(crate) fn serving_nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    has_ssh().then(coffer_tests::cluster::nodes)?.map(|nodes| nodes.map(serving))
-}
-
-/// Returns whether OpenSSH's client is installed, and reports a skip if not.
-pub(crate) fn has_ssh() -> bool {
-    let is_there = Command::new("ssh-keygen").arg("-?").output().is_ok();
-    if !is_there {
-        skipped("needs ssh-keygen and ssh-agent");
-    }
-    is_there
+/// Returns `COUNT` local nodes that serve the remote API.
+pub(crate) fn serving_nodes<const COUNT: usize>() -> [Node; COUNT] {
+    coffer_tests::cluster::nodes().map(serving)
 }
 
 /// Splits a command line on whitespace. Quoting is not supported.
@@ -69,6 +59,7 @@ pub(crate) struct Person {
 impl Person {
     /// Creates a user with a key in `~/.ssh` that no cluster knows yet.
     pub(crate) fn new(name: &'static str) -> Self {
+        needs::programs(&["ssh-keygen"]);
         let person = Self::without_key(name);
         fs::create_dir(person.home.path(".ssh")).unwrap();
         let mut keygen = person.command(Path::new("ssh-keygen"));
@@ -158,7 +149,7 @@ impl Person {
     /// Runs Docker's client after `coffer context env`, as the guide describes. The caller must
     /// check that the client is installed.
     pub(crate) fn docker(&self, line: &str, input: &[u8]) -> Run {
-        let docker = engine::docker().expect("Docker's client is installed");
+        let docker = engine::docker();
         let mut shell = self.command(Path::new("sh"));
         shell.args(["-c", r#"eval "$("$0" context env)" && exec "$@""#]).arg(binaries::coffer());
         Run::of(shell.arg(docker.get_program()).args(words(line)), input)

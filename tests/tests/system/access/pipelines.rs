@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Instant;
 
 use coffer_tests::hosts::Hosts;
-use coffer_tests::{Node, Run, cluster, engine, faketime, skipped, wait_for, wait_until};
+use coffer_tests::{Node, Run, cluster, faketime, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::issuer::{BEARER, Behavior, Issuer};
@@ -43,14 +43,10 @@ impl Person {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
-    if engine::docker().is_none() {
-        return skipped(
-            "needs Debian's docker.io, which is not installed and cannot be downloaded",
-        );
-    }
-    let Some(hosts) = Hosts::for_test(3) else { return };
-    let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
+    let hosts = Hosts::for_test(3);
+    let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
     let (_daemons, github) = (cluster::form(&nodes), Issuer::at(&hosts.outside()));
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
     let (leader, follower) = (&nodes[at], &nodes[1 - at]);
@@ -108,7 +104,7 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
 
 #[test]
 fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
-    let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
+    let [node] = cluster::nodes().map(serving);
     let _daemon = node.start_cluster();
     let ([gitlab, east, west], job) =
         ([(); 3].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
@@ -160,9 +156,10 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn token_is_shown_once_network_bound_and_revocable() {
-    let Some(hosts) = Hosts::for_test(3) else { return };
-    let node = serving(Node::for_test().unwrap().on_host(&hosts, 0));
+    let hosts = Hosts::for_test(3);
+    let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("db-main", b"value");
     let [program, thief] = [1, 2].map(|at| Person::without_key("program").on_host(hosts.host(at)));
@@ -205,9 +202,10 @@ fn token_is_shown_once_network_bound_and_revocable() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn misbehaving_or_forbidden_issuer_is_not_added() {
-    let Some(hosts) = Hosts::for_test(1) else { return };
-    let node = Node::for_test().unwrap().on_host(&hosts, 0);
+    let hosts = Hosts::for_test(1);
+    let node = Node::for_test().on_host(&hosts, 0);
     let (_daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
     let add =
         |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
@@ -235,12 +233,11 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn jwt_logins_survive_issuer_key_rotation_and_outages() {
-    let Some(hosts) = Hosts::for_test(1) else { return };
-    let node = Node::for_test().unwrap().on_host(&hosts, 0);
-    let Some(mut environment) = faketime::environment(&node) else {
-        return skipped("needs libfaketime, which is not installed and cannot be downloaded");
-    };
+    let hosts = Hosts::for_test(1);
+    let node = Node::for_test().on_host(&hosts, 0);
+    let mut environment = faketime::environment(&node);
     environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
     let node = node.with_environment(environment);
     let (daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));

@@ -7,8 +7,9 @@ use coffer_tests::{Run, wait_until};
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn role_request_needs_another_approver_and_is_audited() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
@@ -60,8 +61,9 @@ fn role_request_needs_another_approver_and_is_audited() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn policy_file_is_exported_tested_planned_and_applied() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");

@@ -6,12 +6,10 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use coffer_tests::hosts::Hosts;
-use coffer_tests::{Node, Run, cluster, engine, skipped, wait_for, wait_until};
+use coffer_tests::{Node, Run, cluster, wait_for, wait_until};
 use serde_json::Value;
 
-use crate::access::people::{
-    Background, LOGIN_ENDED, Person, api_addr, as_root, has_ssh, refused, serving,
-};
+use crate::access::people::{Background, LOGIN_ENDED, Person, api_addr, as_root, refused, serving};
 
 const NAMES: &str = "secret ls --format {{.Name}}";
 const BY_DAEMON: &str = "Error response from daemon: ";
@@ -28,14 +26,10 @@ struct Team<'a> {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn team_members_can_do_only_what_their_roles_allow() {
-    if engine::docker().is_none() {
-        return skipped(
-            "needs Debian's docker.io, which is not installed and cannot be downloaded",
-        );
-    }
-    let Some(hosts) = has_ssh().then(|| Hosts::for_test(4)).flatten() else { return };
-    let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
+    let hosts = Hosts::for_test(4);
+    let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
     let (leader, follower) = (&nodes[at], &nodes[1 - at]);

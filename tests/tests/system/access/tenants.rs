@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coffer_tests::{Node, cluster, wait_until};
+use coffer_tests::{Node, cluster, needs, wait_until};
 use serde_json::Value;
 
 use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
@@ -19,10 +19,10 @@ pub(super) fn developer(name: &'static str, node: &Node, prefix: &str) -> Person
 }
 
 /// Returns a node that serves the remote API, with one extra setting.
-fn node_with(variable: &str, value: usize) -> Option<Node> {
-    let [node] = serving_nodes()?;
+fn node_with(variable: &str, value: usize) -> Node {
+    let [node] = serving_nodes();
     let settings = [("COFFERD_API_ADDR", api_addr(&node)), (variable, value.to_string())];
-    Some(node.with_environment(settings.map(|(name, value)| (name.to_owned(), value)).into()))
+    node.with_environment(settings.map(|(name, value)| (name.to_owned(), value)).into())
 }
 
 fn errors(node: &Node, service: &str) -> String {
@@ -42,8 +42,9 @@ fn create_large_services(person: &Person, count: usize) {
 }
 
 #[test]
-fn expensive_templates_do_not_block_other_callers() {
-    let Some(nodes) = serving_nodes::<3>() else { return };
+#[ignore = "needs OpenSSH: run .ci/run"]
+fn expensive_templates_are_refused_and_other_services_start() {
+    let nodes = serving_nodes::<3>();
     let _daemons = cluster::form(&nodes);
     let node = &nodes[0];
     let (mallory, alice) = (developer("mallory", node, "shop"), developer("alice", node, "bank"));
@@ -65,7 +66,7 @@ fn expensive_templates_do_not_block_other_callers() {
 
 #[test]
 fn a_daemon_can_start_without_its_tasks() {
-    let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
+    let node = node_with("COFFERD_NO_TASKS", 1);
     let daemon = node.start_cluster();
     as_root(&node, "service create -d --name web -- sleep 1000");
     wait_until("the task reports why it did not start", || {
@@ -75,8 +76,9 @@ fn a_daemon_can_start_without_its_tasks() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn task_data_limit_leaves_room_for_other_teams() {
-    let Some(node) = node_with("COFFERD_TASKS_MEMORY", 256 * MIB) else { return };
+    let node = node_with("COFFERD_TASKS_MEMORY", 256 * MIB);
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     mallory.coffer_reading("config create shop-big -", &vec![b'x'; 1_000_000]).succeeded();
@@ -93,8 +95,9 @@ fn task_data_limit_leaves_room_for_other_teams() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn each_prefix_is_limited_to_a_quarter_of_capacity() {
-    let Some(node) = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB) else { return };
+    let node = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB);
     let daemon = node.start_cluster();
     let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
     let create = |who: &Person, name: &str| {
@@ -114,9 +117,10 @@ fn each_prefix_is_limited_to_a_quarter_of_capacity() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn docker_listings_of_large_services_use_bounded_memory() {
-    let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
-    let Some(_) = coffer_tests::engine::docker() else { return };
+    let node = node_with("COFFERD_NO_TASKS", 1);
+    let _ = coffer_tests::engine::docker();
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     create_large_services(&mallory, 12);
@@ -142,8 +146,9 @@ fn docker_listings_of_large_services_use_bounded_memory() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_task_loses_secrets_despite_long_grace_period() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let stop = node.scratch().name().to_owned();
     let script = "trap '' TERM; echo ready; while cat /run/secrets/pw >/dev/null && test -s /run/secrets/pw; do sleep 0.2; done";
@@ -167,8 +172,9 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn manager_without_quorum_closes_remote_streams() {
-    let Some(nodes) = serving_nodes::<2>() else { return };
+    let nodes = serving_nodes::<2>();
     let mut daemons = cluster::form(&nodes);
     let alice = developer("alice", &nodes[0], "bank");
     nodes[0].service("bank-web", &[], "while sleep 0.2; do echo line; done");
@@ -185,7 +191,7 @@ fn manager_without_quorum_closes_remote_streams() {
 
 #[test]
 fn secret_requested_repeatedly_in_one_call_is_audited_once() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let variables: Vec<_> = (0..50).map(|number| format!("--secret V{number}=pw")).collect();
@@ -197,8 +203,9 @@ fn secret_requested_repeatedly_in_one_call_is_audited_once() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn stuck_tasks_are_reported_and_root_can_kill_them() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     let [scaled, removed, killed] = ["shop-scaled", "shop-removed", "shop-killed"].map(|name| {
@@ -232,7 +239,7 @@ fn stuck_tasks_are_reported_and_root_can_kill_them() {
 
 #[test]
 fn open_old_revisions_count_against_the_node_budget() {
-    let Some(node) = node_with("COFFERD_TASK_DATA_MEMORY", 64 * MIB) else { return };
+    let node = node_with("COFFERD_TASK_DATA_MEMORY", 64 * MIB);
     let daemon = node.start_cluster();
     let value = |number: u8| vec![number; 1_000_000];
     node.coffer_reading(&words("config create big -"), &value(1)).succeeded();
@@ -255,8 +262,9 @@ fn open_old_revisions_count_against_the_node_budget() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn audit_flood_does_not_evict_other_callers_records() {
-    let Some(node) = node_with("COFFERD_AUDIT_MAX_BYTES", 16 * MIB) else { return };
+    let node = node_with("COFFERD_AUDIT_MAX_BYTES", 16 * MIB);
     let daemon = node.start_cluster();
     let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
     alice.coffer_reading("secret create bank-pw -", b"value").succeeded();
@@ -283,8 +291,9 @@ fn audit_flood_does_not_evict_other_callers_records() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn teams_with_a_common_prefix_get_separate_memory_limits() {
-    let Some([manager, worker]) = serving_nodes() else { return };
+    let [manager, worker] = serving_nodes();
     let setting = ("COFFERD_TASK_DATA_MEMORY".to_owned(), (32 * MIB).to_string());
     let worker = worker.with_environment(vec![setting]);
     let _daemons = (manager.start_cluster(), worker.start());
@@ -292,7 +301,7 @@ fn teams_with_a_common_prefix_get_separate_memory_limits() {
     for (name, team) in [("mallory", "prod-shop"), ("alice", "prod-bank")] {
         // Each task uses more than half of a team's memory limit. Without FUSE, each file needs
         // more memory, so use fewer files.
-        let files = if crate::has_fuse() { 3 } else { 2 };
+        let files = if needs::has_fuse() { 3 } else { 2 };
         let person = developer(name, &manager, team);
         let grants: Vec<_> = (0..files)
             .map(|number| {
@@ -312,8 +321,9 @@ fn teams_with_a_common_prefix_get_separate_memory_limits() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn objects_with_many_labels_can_still_be_listed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let labels: Vec<_> = (0..10_000).map(|number| format!("-l{number:x}=")).collect();
     let variables: Vec<_> = (0..30).map(|number| format!("S{number}=value\n")).collect();
@@ -327,7 +337,7 @@ fn objects_with_many_labels_can_still_be_listed() {
 
 #[test]
 fn a_mount_with_a_huge_path_is_refused() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let mount = format!("type=tmpfs,target=/{}", "x".repeat(20_000));
     let create = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
@@ -339,8 +349,9 @@ fn a_mount_with_a_huge_path_is_refused() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn canary_result_is_audited_under_its_initiator() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let alice = developer("alice", &node, "bank");
     alice.coffer_reading("secret create bank-pw -", b"old").succeeded();

@@ -19,7 +19,7 @@ fn verified(node: &Node) -> coffer_tests::Run {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn moved_audit_log_is_detected_and_sighup_is_ignored() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let mut daemon = node.start_cluster();
     node.secret("before", b"value");
     daemon.signal(Signal::HUP);
@@ -48,7 +48,7 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn manager_description_cannot_inject_log_lines() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[1]);

@@ -5,7 +5,7 @@ use std::process::Command;
 use coffer_core::limits::RENEWALS_MAX;
 use coffer_tests::cluster::{demote, form, id, nodes};
 use coffer_tests::impostor::membership;
-use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
+use coffer_tests::{Impostor, Node, StolenRoot, needs, wait_until};
 
 use super::tokens::{request, request_certificate};
 use super::{Empty, wait_settled};
@@ -28,8 +28,9 @@ fn verified(node: &Node) -> String {
 /// The test uses a stolen root key to sign a manager certificate without the managers' knowledge.
 // Covers cases C37, C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forged_certificate_raises_an_alarm() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let daemon = node.start_cluster();
     let stolen = StolenRoot::of(&node);
     let membership = membership(&node);
@@ -54,8 +55,9 @@ fn forged_certificate_raises_an_alarm() {
 /// certificates must not count toward that limit.
 // Covers case C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forged_certificates_do_not_consume_renewals() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let _daemon = node.start_cluster();
     let stolen = StolenRoot::of(&node);
     let own = membership(&node);
@@ -72,8 +74,9 @@ fn forged_certificates_do_not_consume_renewals() {
 
 // Covers cases C65, C78 in docs/attacks.md.
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn issued_certificates_are_logged_and_revoked_ones_listed() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let ids = nodes.each_ref().map(id);
@@ -97,33 +100,30 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     assert_eq!(nodes[1].coffer(&page).assert_ok().trim(), ids[0]);
 
     let gone = first[3][2].to_uppercase();
-    assert!(!revoked(&nodes[0]).is_some_and(|list| list.contains(&gone)));
+    assert!(!revoked(&nodes[0]).contains(&gone));
     demote(&nodes[0], &ids[2]);
     daemons.pop().expect("three daemons were started").stop();
     wait_until("the node is removed", || {
         nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0)
     });
     for node in &nodes[..2] {
-        if let Some(list) = revoked(node) {
-            assert!(list.contains(&gone), "expected {gone} in: {list}");
-        }
+        let list = revoked(node);
+        assert!(list.contains(&gone), "expected {gone} in: {list}");
     }
 }
 
 /// Returns a manager's revocation list as printed by OpenSSL, which also verifies the root CA's
 /// signature.
-fn revoked(node: &Node) -> Option<String> {
+fn revoked(node: &Node) -> String {
     let [list, root] = ["crl.pem", "root.pem"].map(|name| node.scratch().path(name));
     std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).assert_ok())
         .expect("the file is writable");
     std::fs::write(&root, node.coffer(&["swarm", "ca"]).assert_ok()).expect("the file is writable");
+    needs::programs(&["openssl"]);
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);
-    let Ok(read) = openssl.output() else {
-        coffer_tests::skipped("needs openssl to parse the revocation list independently");
-        return None;
-    };
+    let read = openssl.output().unwrap();
     let verdict = String::from_utf8_lossy(&read.stderr).into_owned();
     assert!(read.status.success() && verdict.contains("verify OK"), "{verdict}");
-    Some(String::from_utf8_lossy(&read.stdout).replace(':', ""))
+    String::from_utf8_lossy(&read.stdout).replace(':', "")
 }

@@ -13,8 +13,9 @@ use super::tokens::{request, request_certificate};
 /// the rotation also stop working.
 // Covers case C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn copied_disk_gets_no_certificate_after_root_rotation() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _managers = form(&nodes);
     let copied = credentials(&nodes[2]);
     let connected = Impostor::with(&nodes[2], &copied);
@@ -48,8 +49,9 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
 /// attacker who has its disk.
 // Covers case C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_demoted_offline_must_reenroll_after_root_rotation() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut managers = form(&nodes);
     let (own, copied) = (id(&nodes[2]), credentials(&nodes[2]));
     managers.pop().expect("three daemons were started").kill();

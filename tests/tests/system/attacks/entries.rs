@@ -52,8 +52,9 @@ fn assert_all_serving(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
 /// either now or after a restart.
 // Covers case 40 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn undecodable_entry_is_rejected_before_it_is_stored() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let (impostor, mut daemons) = taken_over(&nodes);
     // Try an unknown action (field 999 of a command), an unsupported feature level, an empty
     // payload, and invalid protobuf.
@@ -77,8 +78,9 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
 
 // Covers case 41 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn misplaced_stale_or_oversized_entries_change_nothing() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let (impostor, mut daemons) = taken_over(&nodes);
     // The encoding of a no-op entry.
     let blank: &[u8] = &[0x0a, 0x00];

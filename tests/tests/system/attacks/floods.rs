@@ -10,7 +10,7 @@ use coffer_tests::http2::{calls, flood_with_data};
 use coffer_tests::stranger::{
     ISSUE, Stranger, UNAUTHENTICATED_CALLS, port, raise_descriptor_limit,
 };
-use coffer_tests::{Daemon, wait_until};
+use coffer_tests::{Daemon, needs, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -103,11 +103,10 @@ async fn reconnect_forever(addr: SocketAddr) {
 
 // Covers cases 22, 50, 52 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some(nodes) = nodes::<4>() else { return };
+    needs::root();
+    let nodes = nodes::<4>();
     raise_descriptor_limit(u64::try_from(2 * HALF_OPEN).unwrap());
     let mut daemons = form(&nodes[..3]);
     wait_settled(&nodes[..3]);

@@ -63,8 +63,9 @@ async fn send_flood(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: 
 
 // Covers case 51 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn frame_floods_use_little_memory_and_block_no_one() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -116,8 +117,9 @@ const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 /// messages must be rejected.
 // Covers case 52 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
@@ -171,8 +173,9 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(4);
 /// Sends unfinished 16 MiB messages on as many calls as one connection allows.
 // Covers cases 52, C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [manager, worker] = &nodes;
     let (daemon, _working) = (manager.start_cluster(), worker.start());
     join(worker, manager, &token(manager, "worker")).assert_ok();

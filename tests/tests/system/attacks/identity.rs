@@ -29,8 +29,9 @@ fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
 /// then removed.
 // Covers cases 11, 13, 14, 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn demoted_or_removed_node_cannot_make_manager_calls() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
@@ -64,7 +65,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
 // Covers case 12 in docs/attacks.md.
 #[test]
 fn claimed_sender_must_match_the_certificate() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let (impostor, other) = (Impostor::of(&nodes[2]), Impostor::of(&nodes[1]));
@@ -80,7 +81,7 @@ fn claimed_sender_must_match_the_certificate() {
 // Covers case 41 in docs/attacks.md.
 #[test]
 fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);

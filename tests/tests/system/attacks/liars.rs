@@ -60,8 +60,9 @@ fn read_index(impostor: &Impostor, to: &Node) -> Code {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
-    let Some(nodes) = nodes::<5>() else { return };
+    let nodes = nodes::<5>();
     let (_daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     let victim = &nodes[2];
     let daemon = victim.start();
@@ -84,8 +85,9 @@ fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
 
 // Covers cases 13, 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn lying_manager_cannot_shorten_the_startup_probe() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let (daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     daemons.into_iter().for_each(Daemon::kill);
     let start = Instant::now();
@@ -99,8 +101,9 @@ fn lying_manager_cannot_shorten_the_startup_probe() {
 
 // Covers cases 13, 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let (_daemons, liars) = removed_unseen(&nodes, || recovery_epoch(99));
     let _daemon = nodes[2].start();
     wait_for_write(&nodes[2]);
@@ -111,7 +114,7 @@ fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
 
 #[test]
 fn planted_data_key_is_unused_after_manager_removal() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let daemons = form(&nodes);
     wait_settled(&nodes);
     let (victim, impostor) = (&nodes[0], Impostor::of(&nodes[1]));
@@ -141,7 +144,7 @@ fn planted_data_key_is_unused_after_manager_removal() {
 
 #[test]
 fn follower_cannot_change_another_managers_peer_keys() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let lead = leader(&nodes.each_ref());

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use coffer_tests::cluster::{form, join, nodes, token};
 use coffer_tests::stranger::raise_descriptor_limit;
-use coffer_tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_until};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 
@@ -55,7 +55,7 @@ fn connect_nonblocking(address: SocketAddrV4) -> TcpStream {
 // Covers cases 22, 50 in docs/attacks.md.
 #[test]
 fn half_open_connections_exhaust_neither_memory_nor_slots() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let storm = storm();
     let mut daemons = form(&nodes[..3]);
     wait_settled(&nodes[..3]);
@@ -87,11 +87,10 @@ fn half_open_connections_exhaust_neither_memory_nor_slots() {
 /// released.
 // Covers case 53 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn daemon_recovers_from_descriptor_exhaustion() {
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let plain = node.cofferd();
     let mut limited = Command::new("prlimit");
     limited.arg(format!("--nofile={DESCRIPTORS}:{DESCRIPTORS}")).arg(plain.get_program());

@@ -21,8 +21,9 @@ fn names(node: &Node) -> String {
 
 // Covers case 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_manager_cannot_return_with_old_disk_or_token() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     wait_settled(&nodes[..3]);
     nodes[0].secret("before", b"value");
@@ -68,8 +69,9 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
 /// Both clusters keep running with their own writes, and neither accepts calls from the other.
 // Covers case 48 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forced_cluster_is_isolated_from_the_surviving_majority() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     wait_settled(&nodes);
     nodes[0].secret("before", b"value");
@@ -108,8 +110,9 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
 /// feature level stays at one that all of them support, so a downgrade remains possible.
 // Covers case 49 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn newer_manager_is_compatible_and_can_be_downgraded() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
     let newer_id = id(&nodes[2]);

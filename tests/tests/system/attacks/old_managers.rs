@@ -59,8 +59,9 @@ fn assert_all_calls_denied(impostor: &Impostor, node: &Node, raft_id: u64) {
 
 // Covers cases C35, C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn root_key_is_not_enough_to_impersonate_a_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let stolen = StolenRoot::of(&nodes[0]);
@@ -99,8 +100,9 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
 /// over the cluster.
 // Covers cases 13, 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_manager_cannot_lead_a_manager_that_was_offline() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
     let (off, gone) = (&nodes[2], &nodes[3]);
@@ -135,8 +137,9 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
 /// The removed manager's certificate remains valid for weeks.
 // Covers cases 13, 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_manager_cannot_control_a_worker_that_was_offline() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut managers = form(&nodes[..2]);
     let worker = &nodes[2];
     let daemon = worker.start();
@@ -167,8 +170,9 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
 /// The old root CA key is on every manager's disk, so it must become useless too.
 // Covers case C79 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_managers_disk_is_useless_after_root_rotation() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
@@ -200,8 +204,9 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
 /// to itself.
 // Covers case C47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn join_token_is_not_sent_to_a_substituted_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut managers = form(&nodes[..2]);
     let (gone, disk) = (&nodes[1], credentials(&nodes[1]));
     demote(&nodes[0], &id(gone));

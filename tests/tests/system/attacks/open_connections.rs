@@ -67,8 +67,9 @@ fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Durat
 
 // Covers cases 14, 15, C26 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn demotion_and_removal_close_connections_on_every_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     let runtime = Runtime::new().unwrap();

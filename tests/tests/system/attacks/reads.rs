@@ -81,9 +81,10 @@ fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
 /// lost.
 // Covers case 43 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn leader_with_unreadable_log_sends_nothing_and_exits() {
     for _ in 0..TRIES {
-        let Some(nodes) = nodes::<3>() else { return };
+        let nodes = nodes::<3>();
         if try_damaged_leader(&nodes) {
             return;
         }

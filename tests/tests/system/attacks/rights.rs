@@ -6,8 +6,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
 use coffer_tests::cluster::{form, id, join, nodes, token, wait_listed};
-use coffer_tests::node::is_root;
-use coffer_tests::{Node, Operator, skipped, wait_until};
+use coffer_tests::{Node, Operator, needs, wait_until};
 
 #[track_caller]
 fn assert_root_only(operator: &Operator, args: &[&str]) {
@@ -28,11 +27,10 @@ fn docker(node: &Node, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn socket_group_member_cannot_escalate_to_manager_or_root() {
-    if !is_root() {
-        return skipped("needs root to act as another user");
-    }
-    let Some(nodes) = nodes::<3>() else { return };
+    needs::root();
+    let nodes = nodes::<3>();
     let (managers, worker) = nodes.split_at(2);
     let mut daemons = form(managers);
     daemons.push(worker[0].start());
@@ -78,7 +76,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
 
 #[test]
 fn spoofed_hostname_gains_no_secret_or_role() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [manager, worker] = &nodes;
     let _daemons = [manager.start_cluster(), worker.start()];
     // Both nodes run on this machine, so the worker reports the same hostname as the manager.
@@ -109,11 +107,10 @@ fn spoofed_hostname_gains_no_secret_or_role() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn only_root_can_reach_the_proxied_docker_engine() {
-    if !is_root() {
-        return skipped("needs root to act as another user");
-    }
-    let Some([node]) = nodes::<1>() else { return };
+    needs::root();
+    let [node] = nodes::<1>();
     let socket = node.scratch().path("docker.sock");
     let listener = UnixListener::bind(&socket).unwrap();
     thread::spawn(move || {

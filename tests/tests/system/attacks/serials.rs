@@ -39,8 +39,9 @@ fn serials(node: &Node) -> [Vec<u8>; 2] {
 /// After a restore, two clusters continue from the same state, so a counter would issue duplicates.
 // Covers case 23 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn serial_numbers_stay_unique_across_failover_and_restore() {
-    let Some(nodes) = nodes::<6>() else { return };
+    let nodes = nodes::<6>();
     let [first, second, third, late, restored, later] = &nodes;
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     wait_settled(&nodes[..3]);

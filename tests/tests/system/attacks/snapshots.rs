@@ -78,9 +78,10 @@ fn bytes(part: &[u8]) -> SnapshotPiece {
 /// header or two.
 // Covers cases 41, 42 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn foreign_or_damaged_snapshots_are_rejected_safely() {
-    let Some(nodes) = nodes::<3>() else { return };
-    let Some(foreign) = Node::for_test() else { return };
+    let nodes = nodes::<3>();
+    let foreign = Node::for_test();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     // Each manager writes a snapshot after a key rotation.

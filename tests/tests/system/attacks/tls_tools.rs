@@ -8,7 +8,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use coffer_tests::impostor::credentials;
 use coffer_tests::packages::{debian, python};
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 use serde_json::Value;
 
 pub const PROGRAMS: [&str; 10] = [
@@ -23,9 +23,6 @@ pub const PROGRAMS: [&str; 10] = [
     "libunbound8",
     "testssl.sh",
 ];
-/// The Python packages to install. Their versions are pinned because findings change between
-/// releases.
-pub const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
 /// Accepted pkilint findings, with reasons.
 const ACCEPTED: [(&str, &str); 3] = [
     (
@@ -35,10 +32,8 @@ const ACCEPTED: [(&str, &str); 3] = [
     ("pkix.invalid_domain_name_syntax", "Docker Engines connect using Swarm's single-label names"),
     ("pkix.invalid_uri_syntax", "the checker does not recognize the spiffe scheme"),
 ];
-/// The default testssl.sh checks. Protocol versions alone take half a minute, so the full scan runs
-/// only with `COFFER_TESTSSL=1`.
-const QUICK: &[&str] = &["-p"];
-const FULL: &[&str] = &["-p", "-S", "-P", "-g"];
+/// The testssl.sh checks: protocol versions, server defaults, preferences and GREASE.
+const CHECKS: &[&str] = &["-p", "-S", "-P", "-g"];
 /// Accepted testssl.sh findings, with reasons.
 const ACCEPTED_BY_SCAN: [(&str, &str); 2] = [
     ("engine_problem", "concerns the machine's own OpenSSL"),
@@ -99,13 +94,12 @@ fn combined_output(output: Output) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "needs TLS scanners: run .ci/interop certificates"]
 fn third_party_tools_accept_manager_certificates_and_tls() {
-    let Some(()) = coffer_tests::programs::require(&["openssl", "ps", "hexdump"]) else { return };
-    let Some(node) = Node::for_test().map(Node::with_address) else { return };
-    let Some((programs, modules)) = debian("judges", &PROGRAMS).zip(python("linters", &MODULES))
-    else {
-        return coffer_tests::skipped("needs Debian and Python packages that cannot be downloaded");
-    };
+    needs::programs(&["openssl", "ps", "hexdump"]);
+    let node = Node::for_test().with_address();
+    let programs = debian("tls-tools", &PROGRAMS);
+    let modules = python("linters");
     let _daemon = node.start_cluster();
     let at = node.scratch().path("judged");
     fs::create_dir(&at).expect("the directory can be created");
@@ -216,11 +210,10 @@ fn begin_scan(tls_tools: &TlsTools<'_>) -> Child {
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let (ip, port) = tls_tools.address();
-    let is_whole = std::env::var_os("COFFER_TESTSSL").is_some();
     let mut testssl = tls_tools.command("testssl");
     testssl.env_remove("LD_LIBRARY_PATH").env("PATH", path);
     testssl.env("TESTSSL_INSTALL_DIR", tls_tools.programs.join("etc/testssl"));
-    testssl.args(if is_whole { FULL } else { QUICK });
+    testssl.args(CHECKS);
     testssl.args(["--quiet", "--warnings", "off", "--color", "0", "--add-ca", "root.pem"]);
     testssl.args(["--ip", ip, "--nodns", "none", "--jsonfile", "testssl.json"]);
     testssl.arg(format!("https://swarm-manager:{port}"));

@@ -73,7 +73,7 @@ fn assert_no_token(answer: Result<String, Status>, why: &str) {
 // Covers cases C49, C50 in docs/attacks.md.
 #[test]
 fn token_use_limit_holds_under_concurrent_requests() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let token = create(&nodes[0], &["--uses", &USES.to_string()]);
@@ -114,7 +114,7 @@ fn token_use_limit_holds_under_concurrent_requests() {
 // Covers cases 20, C44 in docs/attacks.md.
 #[test]
 fn expired_and_revoked_tokens_fail_like_unknown_ones() {
-    let Some(nodes) = nodes::<1>() else { return };
+    let nodes = nodes::<1>();
     let [node] = &nodes;
     let daemon = node.start_cluster();
     let by = Impostor::of(node);
@@ -160,8 +160,9 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
 /// managers have recorded it.
 // Covers cases C19, C20 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn no_certificate_is_issued_without_a_majority() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
     let token = token(&nodes[0], "manager");

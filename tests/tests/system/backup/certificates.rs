@@ -10,7 +10,8 @@ use crate::canary::search::{Marker, files_with};
 
 #[test]
 fn restore_recovers_the_workload_ca_and_its_records() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let _old = old.start_cluster();
     let issue = |node: &Node| {
         let folder = text(&node.scratch().path("tls"));

@@ -19,7 +19,8 @@ fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
 
 #[test]
 fn restored_cluster_gets_a_new_unlock_key() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let daemon = old.start_cluster();
     old.secret("pw", b"behind a lock");
     let before = key_in(&old.coffer(&["swarm", "update", "--autolock=true"]).stdout);
@@ -44,7 +45,8 @@ fn restored_cluster_gets_a_new_unlock_key() {
 
 #[test]
 fn an_interrupted_restore_leaves_the_disk_unlocked() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let _old = old.start();
     let before = key_in(&old.coffer(&["swarm", "init", "--autolock"]).assert_ok());
     let backup = text(&save(&old, "locked.age"));

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use coffer_tests::cluster::{form, id, leader, nodes, status, text};
-use coffer_tests::{Node, faketime, skipped, wait_for, wait_until};
+use coffer_tests::{Node, faketime, wait_for, wait_until};
 use serde_json::Value;
 
 use super::{IDENTITY, OTHER, RECIPIENT, file};
@@ -35,11 +35,10 @@ fn warned(node: &Node, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn missing_backup_schedule_warns_after_a_day() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(environment) = faketime::environment(&node) else {
-        return skipped("needs libfaketime");
-    };
+    let node = Node::for_test();
+    let environment = faketime::environment(&node);
     let node = node.with_environment(environment);
     let _daemon = node.start_cluster();
     assert!(!warned(&node, "no backups are scheduled"));
@@ -54,8 +53,9 @@ fn missing_backup_schedule_warns_after_a_day() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn follower_takes_backups_and_keeps_the_newest() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let dir = nodes[0].scratch().path("backups");
     let at = dir.to_str().unwrap();
@@ -96,8 +96,9 @@ fn follower_takes_backups_and_keeps_the_newest() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failed_backup_is_reported_and_retried() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let dir = node.scratch().path("backups");
     fs::create_dir(&dir).unwrap();
@@ -124,7 +125,7 @@ fn failed_backup_is_reported_and_retried() {
 
 #[test]
 fn invalid_backup_schedule_is_rejected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     for (args, expected) in [
         (&["--backup-keep", "3"][..], "set an interval with --backup-every"),

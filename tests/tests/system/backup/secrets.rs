@@ -9,7 +9,7 @@ use crate::access::people::{as_root, refused, words};
 
 #[test]
 fn individual_secrets_are_restored_as_new_versions() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"saved");
     node.secret("other", b"saved");
@@ -36,7 +36,8 @@ fn individual_secrets_are_restored_as_new_versions() {
 
 #[test]
 fn restored_cluster_can_undelete_secrets() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let daemon = old.start_cluster();
     old.secret("db", b"saved");
     as_root(&old, "secret rm db");
@@ -51,7 +52,8 @@ fn restored_cluster_can_undelete_secrets() {
 
 #[test]
 fn restored_secrets_keep_their_expiry() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let _daemons = [old.start_cluster(), new.start()];
     as_root(&old, "secret create --generate --expires 2001-01-31 --max-age 9d --warn-before 1h db");
     let (backup, key) = (text(&save(&old, "all.age")), file(&old, "key", IDENTITY.as_bytes()));

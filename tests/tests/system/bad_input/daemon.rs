@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use coffer_tests::node::is_root;
-use coffer_tests::{Daemon, Node, Run, binaries, skipped};
+use coffer_tests::{Daemon, Node, Run, binaries, needs};
 
 use crate::bad_input::UNPRIVILEGED_UID;
 
@@ -26,7 +26,7 @@ fn refused(node: &Node, command: Command, text: &str) {
 
 #[test]
 fn unreachable_daemon_error_includes_socket_and_hint() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
     let output = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
@@ -46,7 +46,7 @@ fn unreachable_daemon_error_includes_socket_and_hint() {
 // Covers case 36 in docs/attacks.md.
 #[test]
 fn state_directory_accessible_to_others_is_rejected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     fs::create_dir(node.state_dir()).unwrap();
     for mode in [0o755, 0o750, 0o701, 0o720] {
         fs::set_permissions(node.state_dir(), PermissionsExt::from_mode(mode)).unwrap();
@@ -65,7 +65,7 @@ fn state_directory_accessible_to_others_is_rejected() {
 // Covers case 36 in docs/attacks.md.
 #[test]
 fn key_file_readable_by_others_is_rejected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     node.start_cluster().stop();
     let cluster = node.state_dir().join("cluster");
     for name in ["disk.key", "node", "keyring"] {
@@ -90,7 +90,7 @@ fn key_file_readable_by_others_is_rejected() {
 
 #[test]
 fn state_path_must_be_a_directory() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let path = node.scratch().file("state", b"text").display().to_string();
     let text = format!("{path} is not a directory; choose another one with --state-dir");
     refused(&node, node.cofferd(), &text);
@@ -99,7 +99,7 @@ fn state_path_must_be_a_directory() {
 
 #[test]
 fn state_directory_locked_by_another_daemon_is_rejected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let path = node.state_dir().display().to_string();
@@ -113,7 +113,7 @@ fn state_directory_locked_by_another_daemon_is_rejected() {
 /// The node port is typically in use when the host is already a Docker Swarm manager.
 #[test]
 fn port_conflict_names_the_process_and_suggests_a_fix() {
-    let Some(node) = Node::for_test().map(Node::with_address) else { return };
+    let node = Node::for_test().with_address();
     let address = node.address().expect("the node has an address").to_owned();
     // Only root can see which process owns a socket.
     let holder =
@@ -132,11 +132,10 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn state_directory_owned_by_another_user_is_rejected() {
-    if !is_root() {
-        return skipped("needs root to change a directory's owner");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     fs::create_dir(node.state_dir()).unwrap();
     fs::set_permissions(node.state_dir(), PermissionsExt::from_mode(0o700)).unwrap();
     std::os::unix::fs::chown(node.state_dir(), Some(UNPRIVILEGED_UID), None).unwrap();

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coffer_tests::node::{clean, is_root};
-use coffer_tests::{Daemon, Node, skipped};
+use coffer_tests::node::clean;
+use coffer_tests::{Daemon, Node, needs};
 
 /// Wraps a command in a new mount namespace, where the `layout` script first populates `/run`.
 fn on_another_host(layout: &str, command: &Command) -> Command {
@@ -18,11 +18,10 @@ fn on_another_host(layout: &str, command: &Command) -> Command {
 
 // Covers case 4 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn host_symlinks_do_not_redirect_secrets() {
-    if !is_root() {
-        return skipped("needs root to mount a different /run");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let victim = node.scratch().path("victim");
     fs::create_dir(&victim).unwrap();
     fs::write(victim.join("pw"), "as it was").unwrap();

@@ -20,7 +20,7 @@ fn files_are_private_with_a_restrictive_umask() {
 }
 
 fn check_modes_with_umask(umask: &str) {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));
     node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"value");

@@ -10,8 +10,9 @@ use super::{StopWatcher, assert_no_leaks, start_with_trace_logs};
 
 // Covers case 57 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn rotated_and_rejected_values_do_not_leak() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let markers: Vec<Marker> = (0..6).map(|_| Marker::new()).collect();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -73,7 +74,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
 // Covers case 57 in docs/attacks.md.
 #[test]
 fn tokens_and_keys_do_not_leak() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = start_with_trace_logs(&node, "json");
     node.coffer(&["swarm", "init"]).assert_ok();
     let token = |role| node.coffer(&["swarm", "join-token", "-q", role]).word();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use coffer_pki::workload::Summary;
-use coffer_tests::{Node, Run, Scratch, cluster, programs, wait_until};
+use coffer_tests::{Node, Run, Scratch, cluster, needs, programs, wait_until};
 
 use super::acme_client::{Eab, Server};
 use crate::access::people::{Background, as_root, serving_nodes};
@@ -106,11 +106,12 @@ fn is_revoked(node: &Node, serial: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs certbot: run .ci/run"]
 fn clients_issue_renew_and_revoke_across_a_leader_change() {
-    let Some(()) = programs::require(&["openssl"]) else { return };
-    let Some(nodes) = serving_nodes::<3>() else { return };
+    needs::programs(&["openssl"]);
+    let nodes = serving_nodes::<3>();
     let (home, names) = (Scratch::new(), ["curl", "certbot", "lego", "dehydrated", "caddy"]);
-    let Some(path) = programs::install(&home, &names) else { return };
+    let path = programs::install(&home, &names);
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let node = &nodes[(leader + 1) % 3];

@@ -25,7 +25,7 @@ fn prepare(node: &Node) -> (Server, Eab) {
 }
 
 fn with_server(test: impl FnOnce(&Node, &Server, &Eab)) {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let (server, eab) = prepare(&node);
     test(&node, &server, &eab);
@@ -281,6 +281,7 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn key_never_exceeds_the_rights_of_its_creator() {
     with_server(|node, server, roots| {
         let pat = Person::new("pat").invited(node, "--role admin --names shop-*");
@@ -312,6 +313,7 @@ fn key_never_exceeds_the_rights_of_its_creator() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn flooding_account_does_not_block_others() {
     with_server(|_, server, eab| {
         let [client, other] = [(); 2].map(|()| Client::registered(server, eab));
@@ -328,7 +330,7 @@ fn flooding_account_does_not_block_others() {
 
 #[test]
 fn state_survives_key_rotation_and_restart() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let (server, eab) = prepare(&node);
     let client = Client::registered(&server, &eab);
@@ -346,8 +348,9 @@ fn state_survives_key_rotation_and_restart() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn nonces_and_accounts_work_on_every_manager() {
-    let Some(nodes) = serving_nodes::<3>() else { return };
+    let nodes = serving_nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let at = cluster::leader(&nodes.each_ref());
     let (leader, survivor) = (&nodes[at], &nodes[(at + 1) % 3]);

@@ -7,17 +7,14 @@ use std::path::Path;
 
 use coffer_tests::http::http_get;
 use coffer_tests::node::clean;
-use coffer_tests::{Node, Run, cluster, skipped, wait_until};
+use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use crate::access::people::{Person, api_addr, as_root, has_ssh, refused, words};
+use crate::access::people::{Person, api_addr, as_root, refused, words};
 
 const NAME: &str = "vault.example";
 
-fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    if ["curl", "openssl"].iter().any(|name| clean(Path::new(name)).arg("-h").output().is_err()) {
-        skipped("needs curl and openssl");
-        return None;
-    }
+fn nodes<const COUNT: usize>() -> [Node; COUNT] {
+    needs::programs(&["curl", "openssl"]);
     cluster::nodes()
 }
 
@@ -50,8 +47,9 @@ fn pair() -> (String, String) {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn every_manager_follows_the_api_port_setting() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let [first, second, third] = &nodes;
     let _daemons = (cluster::form(&nodes[..2]), third.start());
     let worker = cluster::add_worker(third, first);
@@ -90,8 +88,9 @@ fn every_manager_follows_the_api_port_setting() {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn api_port_opens_after_init_and_after_unlocking() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let daemon = node.start();
     as_root(&node, &format!("swarm init --autolock --api-addr 2376 --api-name {NAME}"));
     let (ca, key) = (as_root(&node, "swarm api --ca"), as_root(&node, "swarm unlock-key -q"));
@@ -106,8 +105,9 @@ fn api_port_opens_after_init_and_after_unlocking() {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn operators_certificate_is_reloaded_when_rotated() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let daemon = node.start_cluster();
     let ((old, old_key), (new, new_key)) = (pair(), pair());
     for (name, value) in [("cert", &old), ("key", &old_key), ("other", &new_key)] {
@@ -146,8 +146,9 @@ fn operators_certificate_is_reloaded_when_rotated() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn only_admins_can_change_the_api_port() {
-    let Some([node]) = has_ssh().then(nodes).flatten() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     let both = || <[String; 2]>::from(pair()).concat().into_bytes();
     node.secret("tls", &both());
@@ -165,8 +166,9 @@ fn only_admins_can_change_the_api_port() {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn anonymous_requests_are_limited_in_size_and_number() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
     let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
@@ -194,8 +196,9 @@ fn anonymous_requests_are_limited_in_size_and_number() {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn roots_and_revocation_lists_are_public() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
     let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
@@ -226,8 +229,9 @@ fn roots_and_revocation_lists_are_public() {
 }
 
 #[test]
+#[ignore = "needs curl: run .ci/run"]
 fn workload_certificates_cannot_log_in() {
-    let Some([node, issuer]) = nodes() else { return };
+    let [node, issuer] = nodes();
     let (own, own_key) = pair();
     let environment = [("CA", &own), ("CERT", &own), ("KEY", &own_key)].map(|(name, pem)| {
         let path = node.scratch().path(name);

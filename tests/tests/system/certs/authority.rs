@@ -1,6 +1,6 @@
 //! Rotating and importing the CA for workloads, as seen by clients with old and new roots.
 
-use coffer_tests::{Node, cluster, wait_until};
+use coffer_tests::{Node, cluster, needs, wait_until};
 use serde_json::Value;
 
 use super::shell::Shell;
@@ -46,9 +46,10 @@ fn connects(sh: &Shell<'_>, client: &str, server: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn old_and_new_bundles_verify_in_every_phase() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    needs::programs(&["openssl"]);
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let sh = shell(&nodes[1 - cluster::leader(&nodes.each_ref())]);
     let first = issue(&sh, "before");
@@ -79,9 +80,10 @@ fn old_and_new_bundles_verify_in_every_phase() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn new_signer_and_aborted_rotation_keep_the_root() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), shell(&node));
     sh.prints("coffer cert ca", "no CA for workloads yet");
     let unused = sh.ok("coffer cert roots");
@@ -105,9 +107,10 @@ fn new_signer_and_aborted_rotation_keep_the_root() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn a_compromised_workload_root_is_dropped_at_once() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), shell(&node));
     issue(&sh, "old");
     sh.ok("coffer cert ca rotate --root -d; coffer cert ca rotate --continue -d");
@@ -123,9 +126,10 @@ fn a_compromised_workload_root_is_dropped_at_once() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn an_imported_ca_signs_within_its_constraints() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), shell(&node));
     issue(&sh, "own");
     sh.ok(ORGANIZATION);
@@ -149,9 +153,10 @@ fn an_imported_ca_signs_within_its_constraints() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn an_organization_signs_and_replaces_the_signing_ca() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (daemon, sh) = (node.start_cluster(), shell(&node));
     sh.ok(&format!(
         "{ORGANIZATION}
@@ -175,9 +180,10 @@ fn an_organization_signs_and_replaces_the_signing_ca() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn a_chain_under_the_node_root_is_refused() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     // The nodes' root cannot have domain components in its name.
     sh.ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
@@ -186,9 +192,10 @@ fn a_chain_under_the_node_root_is_refused() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn import_that_would_break_a_service_is_refused() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     let import = "cat issuing.pem root.pem | coffer cert ca import -d --key issuing.key -";
     sh.ok(ORGANIZATION);

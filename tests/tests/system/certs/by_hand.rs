@@ -2,14 +2,15 @@
 
 use std::fs::File;
 
-use coffer_tests::{Node, cluster, wait_until};
+use coffer_tests::{Node, cluster, needs, wait_until};
 
 use super::shell::Shell;
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn certificates_are_issued_and_revoked_through_a_follower() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    needs::programs(&["openssl"]);
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let (sh, other) = (Shell(&nodes[1 - leader]), Shell(&nodes[leader]));
@@ -48,9 +49,10 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn issued_files_are_private_and_never_overwritten_silently() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     sh.fails("coffer cert issue -o tls bank.example", "does not allow");
     assert!(!sh.path("tls").exists());
@@ -80,9 +82,10 @@ fn issued_files_are_private_and_never_overwritten_silently() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn refusals_say_what_the_profile_allows() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     sh.ok("coffer cert profile create shop --dns .shop.example --ip 10.0.0.0/24 --max-ttl 10d
         csr() { openssl req -new -newkey ed25519 -nodes -keyout key -out \"$@\"; }
@@ -127,7 +130,7 @@ fn refusals_say_what_the_profile_allows() {
 
 #[test]
 fn renew_waits_for_tasks_and_shows_their_failures() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     for (name, exec) in [("plain", ""), ("good", ",exec=true"), ("bad", ",exec=false")] {
         sh.ok(&format!(
@@ -152,8 +155,9 @@ fn renew_waits_for_tasks_and_shows_their_failures() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn renewal_that_stops_the_task_is_an_error() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     sh.ok("coffer service create --name web --cert web --cert-exec 'touch /tmp/stop; sleep 25' \
         --restart-condition none -- sh -c 'until [ -e /tmp/stop ]; do sleep 0.1; done'");

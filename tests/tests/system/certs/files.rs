@@ -8,7 +8,7 @@ use coffer_pki::workload::{Summary, key_matches};
 use coffer_proto::{swarmkit, v1};
 use coffer_tests::engine::Engine;
 use coffer_tests::{
-    Daemon, Impostor, Node, Wire, cluster, faketime, holds_for, processes, skipped, supervisor,
+    Daemon, Impostor, Node, Wire, cluster, faketime, holds_for, needs, processes, supervisor,
     wait_for, wait_until,
 };
 use prost::Message as _;
@@ -102,13 +102,16 @@ fn wait_for_error(node: &Node, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn every_delivery_mode_sets_owners_and_renews() {
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    needs::fuse();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let setup = format!(
         "cd /run/secrets/web; cat key.pem cert.pem | cmp - both.pem && test -O key.pem && echo $(stat -Lc %n:%a *); cd /; {ON_HUP}"
     );
-    let modes = &["shared", "memory", "strict"][..2 + usize::from(crate::has_fuse())];
+    let modes = &["shared", "memory", "strict"];
     for mode in modes {
         create(&node, mode, "web,signal=HUP", &["--isolation", mode, "--"], &setup);
     }
@@ -120,26 +123,25 @@ fn every_delivery_mode_sets_owners_and_renews() {
         assert_ne!(serials[0], serials[1], "{mode}");
         assert_eq!(wait_for_status(&node, mode, is_settled)[0].serial, serials[1]);
     }
-    if coffer_tests::node::is_root() && crate::has_fuse() {
-        create(
-            &node,
-            "owned",
-            "web,uid=7,gid=8,mode=0440",
-            &["--"],
-            "stat -Lc %u:%g:%a /run/secrets/web/key.pem",
-        );
-        node.logs_with("owned", "7:8:440");
-        wait_until("the opens are audited", || {
-            node.coffer(&["audit", "opens"]).stdout.contains("/cat")
-        });
-        node.coffer(&["audit", "verify"]).assert_ok();
-    }
+    create(
+        &node,
+        "owned",
+        "web,uid=7,gid=8,mode=0440",
+        &["--"],
+        "stat -Lc %u:%g:%a /run/secrets/web/key.pem",
+    );
+    node.logs_with("owned", "7:8:440");
+    wait_until("the opens are audited", || {
+        node.coffer(&["audit", "opens"]).stdout.contains("/cat")
+    });
+    node.coffer(&["audit", "verify"]).assert_ok();
     daemon.stop();
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn keys_are_shared_per_service_and_private_per_task() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     let id = cluster::add_worker(&worker, &manager);
     let distinct = |name, count| BTreeSet::from_iter(wait_for_reads(&manager, name, count)).len();
@@ -169,7 +171,7 @@ fn keys_are_shared_per_service_and_private_per_task() {
 
 #[test]
 fn worker_cannot_fetch_another_nodes_certificate() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     let thief = Impostor::of(&worker);
@@ -185,7 +187,7 @@ fn worker_cannot_fetch_another_nodes_certificate() {
 
 #[test]
 fn worker_gets_its_address_only_over_a_direct_connection() {
-    let Some(nodes) = cluster::nodes::<3>() else { return };
+    let nodes = cluster::nodes::<3>();
     let [first, second, worker] = &nodes;
     let _daemons = (cluster::form(&nodes[..2]), worker.start());
     cluster::add_worker(worker, first);
@@ -212,8 +214,9 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn worker_connects_directly_after_the_manager_rotates_its_key() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let (daemon, _worker_daemon) = (manager.start_cluster(), worker.start());
     cluster::add_worker(&worker, &manager);
     manager.coffer(&["cert", "profile", "create", "hosts", "--ip", "node"]).assert_ok();
@@ -229,11 +232,10 @@ fn worker_connects_directly_after_the_manager_rotates_its_key() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn task_certificate_is_renewed_when_due() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(environment) = faketime::environment(&node) else {
-        return skipped("needs libfaketime");
-    };
+    let node = Node::for_test();
+    let environment = faketime::environment(&node);
     let node = node.with_environment(environment);
     let _daemon = node.start_cluster();
     for per in ["service", "task"] {
@@ -249,7 +251,7 @@ fn task_certificate_is_renewed_when_due() {
 
 #[test]
 fn refusal_rejects_new_tasks_and_running_ones_retry() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let profile =
         |verb, flag, name| node.coffer(&["cert", "profile", verb, "shop", flag, name]).assert_ok();
@@ -276,8 +278,9 @@ fn refusal_rejects_new_tasks_and_running_ones_retry() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn task_waits_while_its_certificate_is_rate_limited() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.coffer(&["cert", "profile", "create", "shop", "--dns", "a.example", "--per-hour", "1"])
         .assert_ok();
@@ -292,7 +295,7 @@ fn task_waits_while_its_certificate_is_rate_limited() {
 
 #[test]
 fn renewal_waits_for_the_handler_and_keeps_pinned_secrets() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("pw", b"one");
     let setup = r#"reload() { show; echo "pw $(cat /run/secrets/pw)"; }; trap 'trap reload HUP' USR1; show"#;
@@ -314,8 +317,9 @@ fn renewal_waits_for_the_handler_and_keeps_pinned_secrets() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn files_do_not_change_while_the_command_runs() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let cert = "web,exec=until test -e /dev/shm/open; do sleep 0.1; done";
     let health = ["--health-cmd", "true", "--health-interval", "200ms", "--"];
@@ -334,11 +338,10 @@ fn files_do_not_change_while_the_command_runs() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn key_and_failed_command_survive_a_killed_daemon() {
-    if !coffer_tests::node::is_root() {
-        return skipped("a supervisor needs root");
-    }
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    needs::root();
+    let [manager, worker] = cluster::nodes();
     let (first, supervised) =
         (manager.start_cluster(), Daemon::start(&worker, worker.supervisor()));
     cluster::add_worker(&worker, &manager);
@@ -369,9 +372,11 @@ fn key_and_failed_command_survive_a_killed_daemon() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn container_is_notified_by_signal_or_command() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some((image, node)) = engine.image().zip(Node::for_test()) else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
+    let node = Node::for_test();
     let node = node.with_environment(engine.environment());
     let daemon = node.start_cluster();
     for (name, cert) in [("signaled", "web,signal=HUP"), ("web", GATED)] {

@@ -10,10 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use coffer_pki::workload::Summary;
-use coffer_tests::node::{is_root, own_address};
+use coffer_tests::node::own_address;
 use coffer_tests::packages::{MOUNT_POINT, debian_image, start_with_mount};
 use coffer_tests::wait::{StopOnDrop, WAIT_TIMEOUT, wait_for};
-use coffer_tests::{Node, skipped, wait_until};
+use coffer_tests::{Node, wait_until};
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -197,11 +197,8 @@ impl Drop for LogsOnFailure<'_> {
 }
 
 fn serves_throughout(server: &Server) {
-    let Some(node) = Node::for_test() else { return };
-    let Some(root) = is_root().then(|| debian_image(server.image.0, server.image.1)).flatten()
-    else {
-        return skipped("needs root and Debian's servers");
-    };
+    let node = Node::for_test();
+    let root = debian_image(server.image.0, server.image.1);
     let (daemon, address) = (start_with_mount(&node, root.to_str().unwrap()), own_address());
     let _logs = LogsOnFailure(&node);
     node.coffer(&["swarm", "init"]).assert_ok();
@@ -256,21 +253,25 @@ fn renew_and_rotate(node: &Node, clients: &[Load; 2], mut serial: String) -> Str
 }
 
 #[test]
+#[ignore = "needs nginx: run .ci/interop certificates"]
 fn nginx_serves_through_renewals_and_root_rotation() {
     serves_throughout(&NGINX);
 }
 
 #[test]
+#[ignore = "needs HAProxy: run .ci/interop certificates"]
 fn haproxy_serves_through_renewals_and_root_rotation() {
     serves_throughout(&HAPROXY);
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: run .ci/run"]
 fn postgres_serves_through_renewals_and_root_rotation() {
     serves_throughout(&POSTGRES);
 }
 
 #[test]
+#[ignore = "needs Redis: run .ci/interop certificates"]
 fn redis_serves_through_renewals_and_root_rotation() {
     serves_throughout(&REDIS);
 }

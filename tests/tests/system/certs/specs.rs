@@ -1,7 +1,7 @@
 //! Tests the ways to request a certificate: `coffer run`, service updates and stack files.
 
 use coffer_tests::engine::docker;
-use coffer_tests::{Node, Run, skipped};
+use coffer_tests::{Node, Run};
 
 const LIST: &str = "cd /run/secrets; echo has */key.pem .; exec sleep infinity";
 
@@ -16,7 +16,7 @@ fn create(node: &Node, cert: &str) {
 
 #[test]
 fn run_has_its_certificate_from_the_start() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     for cert in ["tls", "tls,per=task,key=ed25519"] {
         let script =
@@ -29,7 +29,7 @@ fn run_has_its_certificate_from_the_start() {
 
 #[test]
 fn update_and_rollback_change_a_services_certificates() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     create(&node, "a");
     node.logs_with("web", "has a/key.pem .");
@@ -50,7 +50,7 @@ fn update_and_rollback_change_a_services_certificates() {
 
 #[test]
 fn stack_certificate_survives_redeployment_and_is_renewed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let file = r#"
 services:
@@ -73,17 +73,13 @@ services:
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn docker_client_updates_keep_certificates() {
-    let Some(node) = Node::for_test() else { return };
-    if docker().is_none() {
-        return skipped(
-            "needs Debian's docker.io, which is not installed and cannot be downloaded",
-        );
-    }
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     create(&node, "tls,per=task,signal=HUP");
     for line in ["service scale -d web=2", "service update -d --env-add A=1 web"] {
-        let mut docker = docker().unwrap();
+        let mut docker = docker();
         docker.env("DOCKER_CONFIG", node.scratch().path("client"));
         docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
         Run::of(docker.args(line.split(' ')), b"").assert_ok();

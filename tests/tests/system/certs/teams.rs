@@ -5,8 +5,9 @@ use coffer_tests::{Node, wait_until};
 use crate::access::people::{Person, as_root, refused, serving_nodes, words};
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn teams_get_only_their_own_names_and_share() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let shop = Person::new("shop").invited(&node, "--role admin --names shop-*");
     let bank = Person::new("bank").invited(&node, "--role developer --names bank-*");
@@ -43,8 +44,9 @@ fn teams_get_only_their_own_names_and_share() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn refused_renewal_blocks_neither_new_tasks_nor_roots() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let run = |line: &str| node.coffer(&words(line)).succeeded();
     let root = || node.coffer(&["cert", "roots"]).stdout.lines().nth(1).unwrap().to_owned();

@@ -1,10 +1,10 @@
 //! Checks every kind of certificate and revocation list with OpenSSL, rustls, GnuTLS and pkilint.
 
-use coffer_tests::Node;
 use coffer_tests::packages::{debian, python};
+use coffer_tests::{Node, needs};
 
 use super::shell::Shell;
-use crate::attacks::tls_tools::{MODULES, PROGRAMS};
+use crate::attacks::tls_tools::PROGRAMS;
 
 /// Issues a certificate for each type of key. The last ones have a cross certificate in the chain.
 const ISSUE: &str = "
@@ -26,13 +26,12 @@ coffer cert roots --crl > crl.pem
 ";
 
 #[test]
+#[ignore = "needs GnuTLS: run .ci/interop certificates"]
 fn four_verifiers_accept_workload_certificates_and_crls() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(node) = Node::for_test() else { return };
-    let Some((programs, modules)) = debian("judges", &PROGRAMS).zip(python("linters", &MODULES))
-    else {
-        return coffer_tests::skipped("needs Debian and Python packages that cannot be downloaded");
-    };
+    needs::programs(&["openssl"]);
+    let node = Node::for_test();
+    let programs = debian("tls-tools", &PROGRAMS);
+    let modules = python("linters");
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     sh.ok(ISSUE);
     let certtool = programs.join("usr/bin/certtool");

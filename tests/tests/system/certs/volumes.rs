@@ -9,9 +9,10 @@ use crate::engine::consumers::{docker, remove, wait_for_consumers};
 use crate::engine::volumes::node_beside;
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn renewal_notifies_only_containers_that_opt_in() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.coffer(&["volume", "create", "shop", "--cert", "web"]).assert_ok();
     let reads = |name| serials_in(&docker(&engine, &["logs", name]).stdout);
@@ -43,8 +44,9 @@ fn renewal_notifies_only_containers_that_opt_in() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unit_gets_one_set_despite_a_renewal_between_loads() {
-    let Some(node) = credentials::node() else { return };
+    let node = credentials::node();
     // The unit does not exist, so the daemon must not ask the host's systemd about it.
     let mut command = node.cofferd();
     command.env("PATH", "/nonexistent");

@@ -1,21 +1,20 @@
 //! Tests cluster-wide audit queries.
 
 use std::fs::{self, File};
-use std::path::Path;
 
 use coffer_tests::cluster::{form, id, join, leader, nodes, token};
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 
 fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
     node.coffer(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
-    if !coffer_tests::node::is_root() || !Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs root and FUSE to record opens");
-    }
-    let Some(nodes) = nodes::<3>() else { return };
+    needs::root();
+    needs::fuse();
+    let nodes = nodes::<3>();
     let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let leads = leader(&[&nodes[0], &nodes[1]]);
@@ -59,7 +58,7 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
 
 #[test]
 fn audit_paging_and_following_show_each_change_once() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let create = |number: usize| drop(nodes[number % 2].secret(&format!("s{number}"), b"value"));
     (0..5).for_each(create);

@@ -19,8 +19,9 @@ fn sign_by(node: &Node, specs: &[String]) -> Run {
 /// Starts with an external CA at `swarm init`, tries a misbehaving one, and finally rotates to a
 /// root CA that the managers hold.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn cluster_uses_external_ca_and_rotates_away_from_it() {
-    let Some([first, second, third]) = nodes::<3>() else { return };
+    let [first, second, third] = nodes::<3>();
     let authority = Authority::start();
     let _daemons = [first.start(), second.start(), third.start()];
     let own = fs::read_to_string(authority.root()).expect("the root certificate exists");

@@ -5,8 +5,9 @@ use coffer_tests::{Daemon, wait_until};
 
 // Covers case 48 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forced_cluster_keeps_state_and_fences_off_old_managers() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let left = (leader(&nodes.each_ref()) + 1) % 3;
     let others = [(left + 1) % 3, (left + 2) % 3];
@@ -43,8 +44,9 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
 /// The remaining follower still receives the leader's heartbeats, but that must not block the
 /// command.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn leader_without_quorum_can_force_a_new_cluster() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let leads = leader(&nodes.each_ref());
     for step in [1, 2] {

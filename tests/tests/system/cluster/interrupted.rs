@@ -31,8 +31,9 @@ fn interrupt(node: &Node, args: &[&str]) -> Process {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn an_interrupted_force_new_cluster_finishes() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let _daemon = node.start_cluster();
     let task = interrupt(&node, &["swarm", "init", "--force-new-cluster", "-y"]);
     task.signal(Signal::KILL).unwrap();
@@ -43,8 +44,9 @@ fn an_interrupted_force_new_cluster_finishes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn an_interrupted_leave_finishes_even_after_sigterm() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let mut daemon = node.start_cluster();
     let task = interrupt(&node, &["swarm", "leave", "--force"]);
     daemon.signal(Signal::TERM);
@@ -59,8 +61,9 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
 
 /// The handler takes two steps: it looks up the service, and then removes it.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn an_interrupted_docker_request_finishes() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let (daemons, node) = (form(&nodes), &nodes[0]);
     node.service("web", &[], "exec sleep 1000");
     daemons[1].signal(Signal::STOP);

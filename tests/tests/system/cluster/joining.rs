@@ -10,7 +10,7 @@ const NO_TOKEN: &str = "A valid join token is necessary to join this cluster";
 
 #[test]
 fn three_nodes_become_voting_managers() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
@@ -41,7 +41,7 @@ fn three_nodes_become_voting_managers() {
 // Covers cases 21, C47 in docs/attacks.md.
 #[test]
 fn join_with_wrong_token_is_rejected() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let [first, other, new] = &nodes;
     let _daemons = [first.start_cluster(), other.start_cluster(), new.start()];
     let refused = |token: &str, text: &str| {
@@ -64,8 +64,8 @@ fn join_with_wrong_token_is_rejected() {
     refused(&format!("{}{end}", &good[..good.len() - 1]), NO_TOKEN);
     first.coffer(&["swarm", "join-token", "--rotate", "manager"]).assert_ok();
     refused(&good, NO_TOKEN);
-    let offline_node = Node::for_test().map(Node::with_address);
-    let run = join(new, offline_node.as_ref().unwrap(), &good);
+    let offline_node = Node::for_test().with_address();
+    let run = join(new, &offline_node, &good);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
     let output = join(new, first, &token(first, "manager")).word();
     assert_eq!(output, "This node joined a swarm as a manager.");
@@ -74,12 +74,10 @@ fn join_with_wrong_token_is_rejected() {
 
 // Covers case C52 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn join_with_skewed_clock_reports_the_offset() {
-    let Some([first, second]) = nodes::<2>() else { return };
-    if faketime::library().is_none() {
-        return coffer_tests::skipped("needs libfaketime to shift the clock");
-    }
-    let environment = faketime::environment(&second).expect("libfaketime is installed");
+    let [first, second] = nodes::<2>();
+    let environment = faketime::environment(&second);
     let second = second.with_environment(environment);
     faketime::step(&second, 2 * HOUR);
     let _daemons = [first.start_cluster(), second.start()];
@@ -108,7 +106,7 @@ fn join_with_skewed_clock_reports_the_offset() {
 /// Uses a single-use token created on the leader, and a one-hour token created on a follower.
 #[test]
 fn managers_join_with_limited_tokens() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let [first, second, third] = &nodes;
     let _daemons = [first.start_cluster(), second.start(), third.start()];
     let create = |node: &Node, more: &[&str]| {
@@ -140,7 +138,7 @@ fn managers_join_with_limited_tokens() {
 /// Joins through a follower, and reads the token from a pipe to keep it out of the arguments.
 #[test]
 fn nodes_can_join_through_any_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes[..2]);
     let _third = nodes[2].start();
     let token = token(&nodes[1], "manager");
@@ -152,8 +150,9 @@ fn nodes_can_join_through_any_manager() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn join_retries_when_the_first_connection_hangs() {
-    let Some([manager, node]) = nodes::<2>() else { return };
+    let [manager, node] = nodes::<2>();
     let _daemons = [manager.start_cluster(), node.start()];
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let targets = [silent.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];

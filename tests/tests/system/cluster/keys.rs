@@ -10,7 +10,7 @@ fn shown(node: &Node) -> String {
 
 #[test]
 fn data_key_rotation_replaces_keys_on_every_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;
@@ -26,8 +26,9 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn rotation_names_the_manager_that_keeps_old_keys() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let leader = leader(&nodes.each_ref());
     let (offline, follower) = ((leader + 1) % 3, &nodes[(leader + 2) % 3]);
@@ -46,7 +47,7 @@ fn rotation_names_the_manager_that_keeps_old_keys() {
 // Covers case 33 in docs/attacks.md.
 #[test]
 fn manager_offline_during_rotation_fetches_the_key() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
@@ -64,8 +65,9 @@ fn manager_offline_during_rotation_fetches_the_key() {
 /// value.
 // Covers case 33 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn key_rotation_converges_despite_killed_leaders() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;

@@ -39,7 +39,7 @@ fn at_a_terminal(node: &Node, args: &str) -> String {
 
 #[test]
 fn killed_leader_is_replaced_and_catches_up_on_restart() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].secret("before", b"value");
     for round in 0..3 {
@@ -61,8 +61,9 @@ fn killed_leader_is_replaced_and_catches_up_on_restart() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn idle_managers_keep_reporting_the_leader() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     let quiet_since = Instant::now();
     // Only read for a while. Reads append nothing to the log, so followers receive only heartbeats.
@@ -77,8 +78,9 @@ fn idle_managers_keep_reporting_the_leader() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn redials_to_a_dead_manager_are_rate_limited() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let leader = leader(&nodes.each_ref());
     let gone = (leader + 1) % 3;
@@ -102,8 +104,9 @@ fn redials_to_a_dead_manager_are_rate_limited() {
 }
 
 #[test]
-fn leader_transfers_leadership_before_shutdown() {
-    let Some(nodes) = nodes::<3>() else { return };
+#[ignore = "slow: run .ci/run"]
+fn writes_continue_while_the_leader_shuts_down() {
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     for round in 0..3 {
         let old = leader(&nodes.each_ref());
@@ -134,8 +137,9 @@ fn leader_transfers_leadership_before_shutdown() {
 /// A paused leader resumes without knowing about its successor, and must not serve stale data.
 // Covers case 46 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn frozen_leader_serves_no_stale_reads() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     for round in 0..3 {
         let old = leader(&nodes.each_ref());
@@ -148,8 +152,9 @@ fn frozen_leader_serves_no_stale_reads() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn calls_without_quorum_time_out_and_are_not_replayed() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = leader(&nodes.each_ref());
     let others = [(first + 1) % 3, (first + 2) % 3];
@@ -189,7 +194,7 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
 /// Simulates a rack losing power.
 #[test]
 fn killing_all_managers_loses_no_data() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     for round in 0..3 {
         nodes[round].secret(&format!("s{round}"), b"value");
@@ -201,8 +206,9 @@ fn killing_all_managers_loses_no_data() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn resumed_leader_does_not_report_others_as_down() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let old = leader(&nodes.each_ref());
     let id = nodes[old].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();

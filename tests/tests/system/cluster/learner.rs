@@ -34,8 +34,9 @@ fn print_latencies(what: &str, mut times: Vec<Duration>) -> Duration {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn joining_manager_catches_up_without_blocking_writes() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let _daemons = form(&nodes[..3]);
     for node in &nodes[..3] {
         wait_until("all managers are voters", || voters(node) == 3);

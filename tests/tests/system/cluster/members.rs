@@ -9,7 +9,7 @@ use coffer_tests::cluster::{
 use coffer_tests::{Daemon, Node, wait_until};
 
 fn demoting(is_leader: bool, is_by_itself: bool) {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let old_tokens = ["worker", "manager"].map(|role| token(&nodes[0], role));
@@ -55,12 +55,14 @@ fn demoting(is_leader: bool, is_by_itself: bool) {
 
 // Covers case 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_demoted_follower_loses_its_rights() {
     demoting(false, false);
 }
 
 // Covers case 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_leader_is_demoted_by_another_manager() {
     demoting(true, false);
 }
@@ -73,8 +75,9 @@ fn a_leader_demotes_itself() {
 
 // Covers case 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_leaves_and_rejoins_with_a_new_id() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     nodes[0].secret("kept", b"value");
     let leaving = leader(&nodes.each_ref());
@@ -110,8 +113,9 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
 
 // Covers case 47 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn changes_that_would_lose_quorum_are_rejected() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let ids: Vec<_> = nodes.iter().map(id).collect();
     let first = leader(&nodes.each_ref());
@@ -149,8 +153,9 @@ fn changes_that_would_lose_quorum_are_rejected() {
 /// The leader dies right after the demotion, so its successor must rotate the tokens and the data
 /// key.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn rotation_after_demotion_survives_leader_death() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     for node in &nodes {
@@ -177,7 +182,7 @@ fn rotation_after_demotion_survives_leader_death() {
 
 #[test]
 fn last_two_managers_can_leave_concurrently() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     std::thread::scope(|scope| {
         for node in &nodes {
@@ -190,8 +195,9 @@ fn last_two_managers_can_leave_concurrently() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forced_leave_that_would_lose_quorum_changes_nothing() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     daemons.remove(2).kill();
     wait_for_write(&nodes[1]);
@@ -203,8 +209,9 @@ fn forced_leave_that_would_lose_quorum_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn status_reports_dead_leader_right_after_failover() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let lead = leader(&nodes.each_ref());
     let survivor = &nodes[(lead + 1) % 3];

@@ -52,7 +52,7 @@ fn names(node: &Node) -> String {
 
 #[test]
 fn moved_follower_is_reachable_and_counts_toward_quorum() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let lead = leader(&nodes.each_ref());
     let (moved, third) = ((lead + 1) % 3, (lead + 2) % 3);
@@ -74,7 +74,7 @@ fn moved_follower_is_reachable_and_counts_toward_quorum() {
 
 #[test]
 fn manager_with_new_listen_address_counts_toward_quorum() {
-    let Some([first, second]) = nodes::<2>() else { return };
+    let [first, second] = nodes::<2>();
     let _first = first.start_cluster();
     let daemon = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
@@ -90,8 +90,9 @@ fn manager_with_new_listen_address_counts_toward_quorum() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn two_managers_move_in_turn_after_a_full_restart() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let first = leader(&nodes.each_ref());
     let [second, third] = [1, 2].map(|next| (first + next) % 3);
@@ -119,8 +120,9 @@ fn two_managers_move_in_turn_after_a_full_restart() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn moved_managers_find_each_other_through_one_address() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let ids = nodes.each_ref().map(id);
     nodes[0].secret("before", b"value");
@@ -151,7 +153,7 @@ fn moved_managers_find_each_other_through_one_address() {
 
 #[test]
 fn worker_finds_moved_manager_through_manager_addr() {
-    let Some([manager, worker]) = nodes::<2>() else { return };
+    let [manager, worker] = nodes::<2>();
     let daemons = [manager.start_cluster(), worker.start()];
     add_worker(&worker, &manager);
     daemons.into_iter().for_each(Daemon::kill);
@@ -169,9 +171,10 @@ fn worker_finds_moved_manager_through_manager_addr() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn client_chosen_listen_address_persists_until_leave() {
-    let Some(hosts) = Hosts::for_test(1) else { return };
-    let Some(node) = Node::for_test() else { return };
+    let hosts = Hosts::for_test(1);
+    let node = Node::for_test();
     let node = node.on_host(&hosts, 0).listening_at("0.0.0.0:2377");
     let is_open = |port: u16| TcpStream::connect((hosts.address(0), port)).is_ok();
     let daemon = node.start();
@@ -195,7 +198,7 @@ fn client_chosen_listen_address_persists_until_leave() {
 
 #[test]
 fn single_manager_records_its_new_address() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let daemon = node.start_cluster();
     daemon.kill();
     let there = own_address();
@@ -206,8 +209,9 @@ fn single_manager_records_its_new_address() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_cannot_claim_another_managers_address() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let ids = nodes.each_ref().map(id);
     let addresses = nodes.each_ref().map(|node| node.address().unwrap().to_owned());
@@ -244,8 +248,9 @@ fn manager_cannot_claim_another_managers_address() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn new_manager_follows_a_moved_and_rekeyed_leader() {
-    let Some([first, second]) = nodes::<2>() else { return };
+    let [first, second] = nodes::<2>();
     let daemons = [first.start_cluster(), second.start()];
     // Nothing listens at the advertised address yet, so the new manager receives no entries.
     let (advertised, token) = (own_address(), token(&first, "manager"));

@@ -37,8 +37,9 @@ pub(crate) fn write_past(nodes: &[&Node], index: u64) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_offline_during_log_purge_receives_a_snapshot() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
@@ -63,8 +64,9 @@ fn manager_offline_during_log_purge_receives_a_snapshot() {
 /// The manager receives a snapshot sealed under a key that it has never seen.
 // Covers case 42 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_catches_up_after_key_rotation_and_log_purge() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
@@ -89,8 +91,9 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
 /// Rolls a manager's whole disk back to before a change that it had applied.
 // Covers case 29 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_with_rolled_back_disk_serves_no_stale_data() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"old").assert_ok();
     let away = (leader(&nodes.each_ref()) + 1) % 3;

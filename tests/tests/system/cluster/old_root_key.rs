@@ -18,8 +18,9 @@ fn file(node: &Node, name: &str) -> String {
 
 // Covers cases C61, C63, C64 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn root_rotation_survives_full_disk_and_erases_old_key() {
-    let Some([first, second, third]) = nodes::<3>() else { return };
+    let [first, second, third] = nodes::<3>();
     let managers = [first, second];
     let daemons = form(&managers);
     let [first, second] = &managers;

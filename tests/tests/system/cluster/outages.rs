@@ -11,16 +11,12 @@ use super::offline::write_past;
 const DAY_SECS: i64 = 86_400;
 
 /// Returns three nodes whose clocks the test can set.
-fn nodes_with_clocks() -> Option<[Node; 3]> {
-    let nodes = nodes::<3>()?;
-    if faketime::library().is_none() {
-        coffer_tests::skipped("needs libfaketime to set the clocks");
-        return None;
-    }
-    Some(nodes.map(|node| {
-        let environment = faketime::environment(&node).unwrap();
+fn nodes_with_clocks() -> [Node; 3] {
+    let nodes = nodes::<3>();
+    nodes.map(|node| {
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
-    }))
+    })
 }
 
 /// Forms a cluster, stops the last manager, and restarts the others `seconds` later.
@@ -36,8 +32,9 @@ fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn manager_that_missed_renewals_can_start_first() {
-    let Some(nodes) = nodes_with_clocks() else { return };
+    let nodes = nodes_with_clocks();
     // A certificate is due for renewal after four fifths of its 90 days.
     let daemons = leave_one_behind(&nodes, 75 * DAY_SECS);
     wait_until("both have renewed", || {
@@ -50,8 +47,9 @@ fn manager_that_missed_renewals_can_start_first() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn manager_that_missed_root_rotation_counts_toward_quorum() {
-    let Some(nodes) = nodes_with_clocks() else { return };
+    let nodes = nodes_with_clocks();
     // A rotation does not wait for a manager that has been down this long.
     let daemons = leave_one_behind(&nodes, DAY_SECS);
     wait_for_write(&nodes[0]);
@@ -62,8 +60,9 @@ fn manager_that_missed_root_rotation_counts_toward_quorum() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_that_missed_a_data_key_counts_toward_quorum() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.with_log_segments_of(65_536));
     let mut daemons = form(&nodes);
     nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").assert_ok();

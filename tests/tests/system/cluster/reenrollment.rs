@@ -5,18 +5,13 @@ use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
-/// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
-/// possible.
-fn nodes_with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    let nodes = nodes::<COUNT>()?;
-    if faketime::library().is_none() {
-        coffer_tests::skipped("needs libfaketime to shift the clock");
-        return None;
-    }
-    Some(nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("libfaketime is installed");
+/// Returns nodes whose clocks the test can set.
+fn nodes_with_clocks<const COUNT: usize>() -> [Node; COUNT] {
+    let nodes = nodes::<COUNT>();
+    nodes.map(|node| {
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
-    }))
+    })
 }
 
 fn writes(node: &Node, name: &str) -> bool {
@@ -35,8 +30,9 @@ fn is_connected(worker: &Node) -> bool {
 /// cluster is down for more than a year.
 // Covers cases C54, C67 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn managers_recover_after_missed_rotation_and_a_year_offline() {
-    let Some(nodes) = nodes_with_clocks::<3>() else { return };
+    let nodes = nodes_with_clocks::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
@@ -70,8 +66,9 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
 /// files.
 // Covers case C54 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn worker_reenrolls_with_its_key_or_a_token() {
-    let Some(nodes) = nodes_with_clocks::<2>() else { return };
+    let nodes = nodes_with_clocks::<2>();
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
     join(worker, first, &token(first, "worker")).assert_ok();

@@ -7,8 +7,9 @@ use coffer_tests::wait_until;
 const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn removed_manager_reports_removal_and_refuses_forced_recovery() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let (by, removed) = (&nodes[0], &nodes[2]);
     let removed_id = id(removed);
@@ -32,8 +33,9 @@ fn removed_manager_reports_removal_and_refuses_forced_recovery() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forced_recovery_is_refused_while_a_leader_exists() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     nodes.iter().for_each(wait_for_write);
     let refused = nodes[2].coffer(&FORCE);
@@ -43,8 +45,9 @@ fn forced_recovery_is_refused_while_a_leader_exists() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn compromised_root_rotation_demotes_offline_managers() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let (by, down) = (&nodes[0], id(&nodes[2]));
     daemons.remove(2).kill();
@@ -56,7 +59,7 @@ fn compromised_root_rotation_demotes_offline_managers() {
 
 #[test]
 fn a_refused_compromised_rotation_demotes_no_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let by = &nodes[0];
     daemons.remove(2).kill();

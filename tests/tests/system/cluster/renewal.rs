@@ -23,13 +23,11 @@ fn writes(node: &Node, name: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn managers_renew_certificates_before_they_expire() {
-    let Some(nodes) = nodes::<3>() else { return };
-    if faketime::library().is_none() {
-        return coffer_tests::skipped("needs libfaketime to shift the clock");
-    }
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("libfaketime is installed");
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
     });
     let daemons = form(&nodes);
@@ -71,13 +69,11 @@ fn managers_renew_certificates_before_they_expire() {
 /// A node's record holds at most two keys, so failed renewals must not evict the key that is in
 /// use.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn failed_certificate_write_is_retried_without_lockout() {
-    let Some(nodes) = nodes::<3>() else { return };
-    if faketime::library().is_none() {
-        return coffer_tests::skipped("needs libfaketime to shift the clock");
-    }
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("libfaketime is installed");
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
     });
     form(&nodes).into_iter().for_each(Daemon::stop);
@@ -98,7 +94,7 @@ fn failed_certificate_write_is_retried_without_lockout() {
 
 #[test]
 fn node_renew_rotates_one_certificate_on_demand() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();

@@ -7,9 +7,9 @@ use std::process::Stdio;
 use coffer_tests::cluster::{
     add_worker, form, has_session, id, join, leader, listed, nodes, token, voters, wait_for_write,
 };
-use coffer_tests::node::{is_root, own_address};
+use coffer_tests::node::own_address;
 use coffer_tests::proxy::{Proxies, Rule};
-use coffer_tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_until};
 use rustix::process::Signal;
 
 /// A network delay that slows a membership change enough to inject a fault between its two steps.
@@ -44,12 +44,9 @@ struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    fn nodes() -> Option<[Node; 2]> {
-        if !is_root() {
-            coffer_tests::skipped("needs root: the proxies identify a caller through /proc");
-            return None;
-        }
-        Some(nodes::<2>()?.map(|node| node.behind(&own_address())))
+    fn nodes() -> [Node; 2] {
+        needs::root();
+        nodes::<2>().map(|node| node.behind(&own_address()))
     }
 
     fn form(nodes: &'a [Node; 2]) -> Self {
@@ -110,7 +107,7 @@ impl<'a> Pair<'a> {
 }
 
 fn restart_during_a_demotion(is_leader_demoted: bool) {
-    let Some(nodes) = Pair::nodes() else { return };
+    let nodes = Pair::nodes();
     let mut pair = Pair::form(&nodes);
     let remaining = pair.begin_demotion(is_leader_demoted);
     pair.restart();
@@ -120,18 +117,20 @@ fn restart_during_a_demotion(is_leader_demoted: bool) {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn demoting_the_follower_survives_a_restart_of_both() {
     restart_during_a_demotion(false);
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn demoting_the_leader_survives_a_restart_of_both() {
     restart_during_a_demotion(true);
 }
 
 #[test]
 fn sole_manager_can_be_wiped_right_after_its_replacement() {
-    let Some([old, new]) = nodes::<2>() else { return };
+    let [old, new] = nodes::<2>();
     let (old_daemon, _new_daemon) = (old.start_cluster(), new.start());
     let (old_id, new_id) = (id(&old), add_worker(&new, &old));
     old.secret("kept", b"value");
@@ -144,7 +143,7 @@ fn sole_manager_can_be_wiped_right_after_its_replacement() {
 
 #[test]
 fn promoted_dead_worker_does_not_become_a_voter() {
-    let Some([manager, worker]) = nodes::<2>() else { return };
+    let [manager, worker] = nodes::<2>();
     let (_manager, daemon) = (manager.start_cluster(), worker.start());
     let worker_id = add_worker(&worker, &manager);
     daemon.kill();
@@ -157,8 +156,9 @@ fn promoted_dead_worker_does_not_become_a_voter() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn demotion_right_after_a_manager_dies_is_refused() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let lead = leader(&nodes.each_ref());
     let (dead, alive) = ((lead + 1) % 3, (lead + 2) % 3);
@@ -175,8 +175,9 @@ fn demotion_right_after_a_manager_dies_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_promotion_waits_for_a_voter_that_is_down() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
     let (by, down) = (&nodes[0], id(&nodes[2]));
     let worker = add_worker(&nodes[3], by);
@@ -192,8 +193,9 @@ fn a_promotion_waits_for_a_voter_that_is_down() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn demoting_the_missing_voter_lets_a_promotion_finish() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
     let (by, down) = (&nodes[0], id(&nodes[2]));
     let worker = add_worker(&nodes[3], by);
@@ -207,8 +209,9 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn consecutive_role_changes_and_a_root_rotation_all_finish() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let (_managers, _worker) = (form(&nodes[..2]), nodes[2].start());
     let (by, node) = (&nodes[0], &nodes[2]);
     let node_id = add_worker(node, by);
@@ -222,7 +225,7 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
 
 #[test]
 fn a_worker_with_a_new_address_can_be_promoted() {
-    let Some([manager, worker]) = nodes::<2>() else { return };
+    let [manager, worker] = nodes::<2>();
     let (_manager, daemon) = (manager.start_cluster(), worker.start());
     let worker_id = add_worker(&worker, &manager);
     daemon.stop();
@@ -234,7 +237,7 @@ fn a_worker_with_a_new_address_can_be_promoted() {
 
 #[test]
 fn offline_worker_recognizes_a_demoted_and_repromoted_manager() {
-    let Some([first, second, worker]) = nodes::<3>() else { return };
+    let [first, second, worker] = nodes::<3>();
     let _managers = [first.start_cluster(), second.start()];
     let daemon = worker.start();
     add_worker(&worker, &first);

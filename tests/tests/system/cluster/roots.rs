@@ -65,7 +65,7 @@ fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
 // Covers case C59 in docs/attacks.md.
 #[test]
 fn no_call_fails_during_two_root_rotations() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let all = nodes.each_ref();
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "manager"));
@@ -97,8 +97,9 @@ fn no_call_fails_during_two_root_rotations() {
 /// An abort in any phase keeps the original root CA, and a later rotation succeeds.
 // Covers case C56 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn root_rotation_can_be_aborted_and_retried() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "worker"));
     let nothing = nodes[0].coffer(&["swarm", "ca", "--abort"]);
@@ -124,8 +125,9 @@ fn root_rotation_can_be_aborted_and_retried() {
 /// Kills the leader repeatedly. Each new leader resumes the rotation from the replicated state.
 // Covers case C53 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn root_rotation_survives_killed_leaders() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = root(&nodes[0]);
     nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
@@ -150,8 +152,9 @@ fn root_rotation_survives_killed_leaders() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn certificate_lost_in_a_crash_is_reissued() {
-    let Some([manager, worker, late]) = nodes::<3>() else { return };
+    let [manager, worker, late] = nodes::<3>();
     let (daemon, working) = (manager.start_cluster(), worker.start());
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.

@@ -7,10 +7,12 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::reader::{self, parse_reader_output};
 use coffer_tests::{Node, cluster, wait_until};
 
-/// How long after a rotation's response an open may still return the old value. A release build
-/// needs a few milliseconds (docs/notes/performance.md), but this test shares the machine with
-/// others.
-const LATE: Duration = Duration::from_secs(10);
+/// Returns how long after a rotation's response an open may still return the old value. The default
+/// allows for an unoptimized build on a busy machine. `.ci/long rotation` checks the real target.
+fn delay_max() -> Duration {
+    let millis = std::env::var("COFFER_ROTATION_MS").map_or(10_000, |text| text.parse().unwrap());
+    Duration::from_millis(millis)
+}
 
 fn rotate(by: &Node, value: &str) -> f64 {
     let file = by.scratch().path(value);
@@ -21,12 +23,11 @@ fn rotate(by: &Node, value: &str) -> f64 {
 }
 
 #[test]
-fn rotation_reaches_three_hosts_atomically_and_promptly() {
-    let Some(hosts) = Hosts::for_test(3) else { return };
-    let Some(reader) = reader::command(None) else { return };
-    let nodes: Option<Vec<_>> =
-        (0..3).map(|at| Some(Node::for_test()?.on_host(&hosts, at))).collect();
-    let Some(nodes) = nodes else { return };
+#[ignore = "needs root: run .ci/run"]
+fn rotation_reaches_three_hosts_atomically() {
+    let hosts = Hosts::for_test(3);
+    let reader = reader::command(None);
+    let nodes: Vec<Node> = (0..3).map(|at| Node::for_test().on_host(&hosts, at)).collect();
     let daemons = cluster::form(&nodes);
     let first = &nodes[0];
     for name in ["a", "b"] {
@@ -61,7 +62,7 @@ fn rotation_reaches_three_hosts_atomically_and_promptly() {
         let round: usize = seen.value.trim_start_matches('v').parse().unwrap();
         let late = seen.last_before - answered[round];
         assert!(
-            round == 0 || late < LATE.as_secs_f64(),
+            round == 0 || late < delay_max().as_secs_f64(),
             "stale read {late} s after the response: {seen:?}"
         );
     }

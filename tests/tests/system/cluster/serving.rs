@@ -5,7 +5,7 @@ use coffer_tests::cluster::{form, nodes};
 
 #[test]
 fn any_manager_accepts_writes_and_serves_fresh_reads() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     let mut expected = String::new();
@@ -44,8 +44,9 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
 
 /// A call made through a follower appears in every manager's audit log.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forwarded_call_is_audited_on_every_manager() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     for (name, by) in [("a", &nodes[1]), ("b", &nodes[2])] {
         let id = by.secret(name, b"value");
@@ -62,8 +63,9 @@ fn forwarded_call_is_audited_on_every_manager() {
 /// Without a majority, a manager can still serve reads from its local state. A client that passes
 /// the log index it saw on one manager never gets older data from another.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn stale_and_at_least_reads_work_without_quorum() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     nodes[0].secret("first", b"value");
     let index = nodes[0].coffer(&["secret", "inspect", "-f", "{{.Version.Index}}", "first"]).word();

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[test]
 fn daemons_in_tests_have_several_worker_threads() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let wanted = std::env::var("TOKIO_WORKER_THREADS").map_or(4, |count| count.parse().unwrap());
     coffer_tests::wait_until("all worker threads run", || {
@@ -26,7 +26,7 @@ fn daemons_in_tests_have_several_worker_threads() {
 /// An anonymous connection runs on the low-priority runtime, but uses a timer from the main one.
 #[test]
 fn sigterm_with_open_anonymous_connections_does_not_panic() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let daemon = node.start_cluster();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connect = async |number| {
@@ -43,7 +43,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
 
 #[test]
 fn a_panic_in_the_daemons_log_fails_the_test() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let log = node.scratch().path("cofferd.err");
     fs::write(log, "thread 'cofferd-nodes' panicked at src/lib.rs:1:1:\n").unwrap();

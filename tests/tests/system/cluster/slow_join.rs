@@ -10,7 +10,7 @@ use coffer_tests::cluster::{join, nodes, token};
 use coffer_tests::node::own_address;
 use coffer_tests::proxy::Proxies;
 use coffer_tests::wait::holds_for;
-use coffer_tests::{Node, Wire, wait_until};
+use coffer_tests::{Node, Wire, needs, wait_until};
 use serde_json::json;
 
 use super::learner::create;
@@ -36,13 +36,15 @@ enum Transfer {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn join_keeps_waiting_while_log_entries_arrive() {
     let heal = |proxies: &Proxies, _: &Node| proxies.heal();
-    let Some(joined) = slow_join(Transfer::Log, SECRETS, join, heal) else { return };
+    let joined = slow_join(Transfer::Log, SECRETS, join, heal);
     assert_eq!(joined.word(), JOINED);
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn slow_snapshot_is_not_restarted() {
     let watch = |proxies: &Proxies, node: &Node| {
         let first = incoming_snapshot(node);
@@ -51,26 +53,29 @@ fn slow_snapshot_is_not_restarted() {
         });
         proxies.heal();
     };
-    let Some(joined) = slow_join(Transfer::Snapshot, 160, join, watch) else { return };
+    let joined = slow_join(Transfer::Snapshot, 160, join, watch);
     assert_eq!(joined.word(), JOINED);
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn join_times_out_once_data_stops_arriving() {
     let cut = |proxies: &Proxies, _: &Node| proxies.change(|rules| rules[0][1].is_held = true);
-    let Some(joined) = slow_join(Transfer::Log, SECRETS, join, cut) else { return };
+    let joined = slow_join(Transfer::Log, SECRETS, join, cut);
     assert!(joined.stderr.starts_with("Timeout was reached before node joined."), "{joined:?}");
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn leaving_cancels_a_slow_join() {
-    let Some(joined) = slow_join(Transfer::Snapshot, SECRETS, join, leave) else { return };
+    let joined = slow_join(Transfer::Snapshot, SECRETS, join, leave);
     joined.refused_by_daemon(CANCELED);
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn canceled_docker_join_tries_no_other_address() {
-    let Some(response) = slow_join(Transfer::Log, SECRETS, docker_join, leave) else { return };
+    let response = slow_join(Transfer::Log, SECRETS, docker_join, leave);
     assert!(response.contains(CANCELED), "{response}");
 }
 
@@ -81,12 +86,10 @@ fn slow_join<T: Send>(
     secrets: usize,
     join: fn(&Node, &Node, &str) -> T,
     then: impl FnOnce(&Proxies, &Node),
-) -> Option<T> {
+) -> T {
     // The proxies identify each manager by inspecting its file descriptors.
-    if !crate::can_inspect_daemons() {
-        return None;
-    }
-    let nodes = nodes::<2>()?.map(|node| node.behind(&own_address()));
+    needs::root();
+    let nodes = nodes::<2>().map(|node| node.behind(&own_address()));
     let route = |node: &Node| (node.advertised().unwrap().into(), node.address().unwrap().into());
     let proxies = Proxies::start(&nodes.each_ref().map(route));
     let daemons = nodes.each_ref().map(Node::start);
@@ -103,7 +106,7 @@ fn slow_join<T: Send>(
         assert_eq!(incoming_snapshot(second).is_some(), transfer == Transfer::Snapshot);
         then(&proxies, second);
         wait_until("the join returns", || joining.is_finished());
-        Some(joining.join().unwrap())
+        joining.join().unwrap()
     })
 }
 

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 
 use coffer_tests::cluster::{form, id, join, leader, leader_of, nodes, status, token, wait_listed};
 use coffer_tests::processes::first_with_argument;
-use coffer_tests::{Impostor, Node, wait_for, wait_until};
+use coffer_tests::{Impostor, Node, needs, wait_for, wait_until};
 use serde_json::Value;
 
 /// A script that prints the secret whenever it changes.
@@ -25,7 +25,7 @@ fn lines(by: &Node, text: &str) -> usize {
 // Covers cases 61, D8 in docs/attacks.md.
 #[test]
 fn worker_task_reads_its_secret_and_follows_rotations() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
     join_as_worker(worker, first);
@@ -66,7 +66,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
 
 /// Changes the role of a node that runs a task, and checks that the task keeps running.
 fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
-    let Some([first, second]) = nodes::<2>() else { return };
+    let [first, second] = nodes::<2>();
     let (_manager, daemon) = (first.start_cluster(), second.start());
     join(&second, &first, &token(&first, joins_as)).assert_ok();
     let own = id(&second);
@@ -99,18 +99,21 @@ fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_promotion_of_its_node() {
     assert_task_survives("promote", "worker", "Ready Reachable");
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_demotion_of_its_node() {
     assert_task_survives("demote", "manager", "Ready");
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn any_manager_serves_logs_from_all_nodes() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = nodes[3].start();
     join_as_worker(&nodes[3], &nodes[1]);
@@ -132,11 +135,10 @@ fn any_manager_serves_logs_from_all_nodes() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn worker_reopens_its_output_connection_within_a_session() {
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some([first, worker]) = nodes::<2>() else { return };
+    needs::root();
+    let [first, worker] = nodes::<2>();
     let (manager, daemon) = (first.start_cluster(), worker.start());
     join_as_worker(&worker, &first);
     first.secret("pw", b"one");
@@ -178,7 +180,7 @@ fn worker_reopens_its_output_connection_within_a_session() {
 
 #[test]
 fn follower_rejects_a_log_listener() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let at = leader(&nodes.each_ref());
     let caller = Impostor::of(&nodes[at]).without_forwarding();
@@ -188,8 +190,9 @@ fn follower_rejects_a_log_listener() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn template_is_rendered_on_the_tasks_node() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
     let own = join_as_worker(worker, first);

@@ -24,7 +24,7 @@ fn join_as_worker(worker: &Node, first: &Node) -> String {
 
 #[test]
 fn worker_joins_restarts_and_leaves() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [first, worker] = &nodes;
     let (_manager, daemon) = (first.start_cluster(), worker.start());
     let own = join_as_worker(worker, first);
@@ -53,8 +53,9 @@ fn worker_joins_restarts_and_leaves() {
 /// Any manager forwards a worker's session to the leader. The session is reestablished when the
 /// leader dies.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_workers_session_outlives_the_leader() {
-    let Some(nodes) = nodes::<4>() else { return };
+    let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = &nodes[3];
     let _daemon = worker.start();
@@ -74,7 +75,7 @@ fn a_workers_session_outlives_the_leader() {
 
 #[test]
 fn promoted_worker_becomes_a_voter() {
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let [first, worker] = &nodes;
     let (_manager, daemon) = (first.start_cluster(), worker.start());
     let own = join_as_worker(worker, first);

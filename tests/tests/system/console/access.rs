@@ -19,8 +19,9 @@ pub(super) fn assert_shows(console: &Console, path: &str, expected: &[&str]) -> 
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn admin_reviews_approves_and_denies_requests() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     node.secret("prod-db", b"value");
     let ann = Person::new("ann").invited(&node, "--role admin --names *");

@@ -9,7 +9,7 @@ use crate::access::people::as_root;
 
 #[test]
 fn audit_is_filtered_and_paged_newest_first() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     for number in 0..52 {
@@ -51,7 +51,7 @@ fn audit_is_filtered_and_paged_newest_first() {
 
 #[test]
 fn audit_says_when_a_managers_records_are_missing() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let console = Console::start(&nodes[1]);
     nodes[1].secret("key", b"value");

@@ -4,26 +4,27 @@ use std::path::Path;
 use std::process::Command;
 
 use coffer_tests::console::Console;
-use coffer_tests::node::{clean, is_root};
-use coffer_tests::{Run, Scratch, binaries, cluster, packages, skipped};
+use coffer_tests::node::clean;
+use coffer_tests::{Run, Scratch, binaries, cluster, needs, packages};
 
 use crate::access::people::{Person, serving_nodes};
 
 #[test]
+#[ignore = "needs Chromium: run .ci/run"]
 fn sample_cluster_works_in_a_browser() {
-    if !is_root() || !Path::new("/dev/fuse").exists() {
-        return skipped("needs root and /dev/fuse");
-    }
+    needs::root();
+    needs::fuse();
     let home = Scratch::new();
-    let Some(mut script) = script("samples.mjs", &home) else { return };
+    let mut script = script("samples.mjs", &home);
     run(&mut script);
 }
 
 #[test]
+#[ignore = "needs Chromium: run .ci/interop console"]
 fn outages_appear_live_in_a_browser() {
     let home = Scratch::new();
-    let Some(mut script) = script("outages.mjs", &home) else { return };
-    let Some(nodes) = serving_nodes::<3>() else { return };
+    let mut script = script("outages.mjs", &home);
+    let nodes = serving_nodes::<3>();
     let daemons = cluster::form(&nodes);
     let ann = Person::new("ann").invited(&nodes[0], "--yes --role admin --names *");
     let console = Console::unopened(ann.coffer_command("console"));
@@ -31,21 +32,17 @@ fn outages_appear_live_in_a_browser() {
     run(script.env("COFFER_HOST", format!("unix://{}", nodes[0].socket().display())));
 }
 
-/// Builds the command for a script, or reports a skip if a program is unavailable.
-fn script(name: &str, home: &Scratch) -> Option<Command> {
+/// Builds the command for a script.
+fn script(name: &str, home: &Scratch) -> Command {
     let modules = packages::npm("playwright", &["playwright-core@1.66.1", "axe-core@4.14.1"]);
     let chromium =
         packages::debian_program("chromium", &["chromium", "fonts-inter", "fonts-dejavu-core"]);
-    let Some((modules, chromium)) = modules.zip(chromium) else {
-        skipped("needs Node.js, npm's playwright-core and axe-core, and Debian's chromium");
-        return None;
-    };
     let mut node = clean(Path::new("node"));
     node.arg(binaries::source_tree().join("tests/tests/system/console/browser").join(name));
     node.env("NODE_PATH", modules.join("node_modules")).env("CHROMIUM_ROOT", chromium);
     node.env("PROGRAM", binaries::coffer());
     node.envs(["HOME", "XDG_RUNTIME_DIR"].map(|name| (name, home.folder())));
-    Some(node)
+    node
 }
 
 #[track_caller]

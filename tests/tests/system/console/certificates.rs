@@ -14,8 +14,9 @@ fn certificate_until(year: i32) -> String {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn timeline_orders_visible_certificates_by_expiry() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     node.secret("bank-tls", certificate_until(2020).as_bytes());
     node.secret("shop-tls", certificate_until(2200).as_bytes());

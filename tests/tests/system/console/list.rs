@@ -44,7 +44,7 @@ fn assert_shows(console: &Console, path: &str, wanted: &str) {
 
 #[test]
 fn pages_list_every_entry_exactly_once() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     assert_shows(&console, "secrets", "No secrets yet");
@@ -66,8 +66,9 @@ fn pages_list_every_entry_exactly_once() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn folders_and_searches_respect_rights_through_a_follower() {
-    let Some(nodes) = serving_nodes::<2>() else { return };
+    let nodes = serving_nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let [leader, follower] = &nodes;
     fill(
@@ -120,7 +121,7 @@ fn folders_and_searches_respect_rights_through_a_follower() {
 
 #[test]
 fn undelete_restores_the_chosen_secret_once() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let [older, newer, _] = ["db", "db", "other"].map(|name| {

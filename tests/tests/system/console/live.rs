@@ -35,8 +35,9 @@ fn expiring_secret(node: &Node, name: &str, days: u32) {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn overview_updates_within_rights_without_polling() {
-    let Some([node, worker]) = serving_nodes() else { return };
+    let [node, worker] = serving_nodes();
     let _daemons = (node.start_cluster(), worker.start());
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
     let (root, tenant) = (Console::start(&node), Console::run(ann.coffer_command("console")));
@@ -71,8 +72,9 @@ fn overview_updates_within_rights_without_polling() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn console_follows_logout_login_and_expiry() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let ann = Person::new("ann").invited(&node, "--role auditor --names *");
     let console = Console::run(ann.coffer_command("console"));
@@ -97,7 +99,7 @@ fn console_follows_logout_login_and_expiry() {
 
 #[test]
 fn console_reports_and_survives_a_frozen_or_killed_manager() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, console) = (node.start_cluster(), Console::start(&node));
     assert_eq!(console.get("overview").status, 200);
     daemon.kill();
@@ -118,8 +120,9 @@ fn console_reports_and_survives_a_frozen_or_killed_manager() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn lost_managers_appear_and_the_console_fails_over() {
-    let Some(nodes) = serving_nodes::<3>() else { return };
+    let nodes = serving_nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let ann = Person::new("ann").invited(&nodes[0], "--role auditor --names *");
     let (local, remote) = (Console::start(&nodes[2]), Console::run(ann.coffer_command("console")));

@@ -42,8 +42,9 @@ fn rotate(node: &Node, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn panel_follows_canaries_pins_and_lost_nodes() {
-    let Some([node, worker]) = cluster::nodes() else { return };
+    let [node, worker] = cluster::nodes();
     let (_daemon, far) = (node.start_cluster(), worker.start());
     node.secret("shop-db", b"one");
     let console = Console::start(&node);
@@ -80,8 +81,9 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn stream_hides_other_teams_and_ends_on_revocation() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let wire = Person::new("dev").invited(&node, "--role developer --names shop-*").wire(&node);
     node.secret("shop-db", b"tell-tale");

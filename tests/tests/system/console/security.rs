@@ -19,7 +19,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 fn with_console(test: impl FnOnce(&Node, Console)) {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     test(&node, Console::start(&node));
 }
@@ -154,6 +154,7 @@ fn every_console_response_has_the_security_headers() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn idle_connections_cannot_starve_the_console() {
     with_console(|node, console| {
         node.secret("db", b"1");
@@ -183,13 +184,13 @@ fn console_explains_why_it_cannot_start() {
     with_console(|node, console| {
         let port = console.addr.split_once(':').unwrap().1;
         refused(node.coffer(&["console", "--port", port]), "try another --port");
-        refused(Node::for_test().unwrap().coffer(&["console"]), "cannot reach cofferd");
+        refused(Node::for_test().coffer(&["console"]), "cannot reach cofferd");
     });
 }
 
 #[test]
 fn console_opens_a_browser_and_protects_its_memory() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let (browser, opened) = (node.scratch().path("browser"), node.scratch().path("opened"));
     fs::write(&browser, format!("#!/bin/sh\necho $1 >>{}\n", opened.display())).unwrap();

@@ -8,7 +8,7 @@ use crate::access::people::{as_root, words};
 
 #[test]
 fn surplus_tasks_show_as_stopping() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let create = words("service create -d --name web --stop-grace-period 10m -- sh -c");
@@ -21,7 +21,7 @@ fn surplus_tasks_show_as_stopping() {
 
 #[test]
 fn services_and_volumes_show_tasks_errors_and_grants() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     wait_shown(&console, "services", &["No services", "coffer service create"]);

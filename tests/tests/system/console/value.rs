@@ -54,7 +54,7 @@ fn rollback_link(console: &Console) -> Option<String> {
 
 #[test]
 fn forms_create_rotate_and_roll_back_once() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let new = [("name", "db"), ("value", "one\r\n"), ("labels", "a=b\r\nc=d"), ("expires", "90d")];
@@ -89,7 +89,7 @@ fn forms_create_rotate_and_roll_back_once() {
 
 #[test]
 fn actions_work_through_a_follower() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&nodes.each_ref());
     let (leader, console) = (&nodes[at], Console::start(&nodes[1 - at]));
@@ -104,7 +104,7 @@ fn actions_work_through_a_follower() {
 
 #[test]
 fn refused_forms_keep_fields_and_omit_the_value() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let object = [("name", "shop/db"), ("source", "json"), ("value", r#"{"a":"1","b":"2"}"#)];
@@ -145,7 +145,7 @@ fn refused_forms_keep_fields_and_omit_the_value() {
 
 #[test]
 fn canaries_and_rounds_work_as_in_the_cli() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     node.secret("db", b"one");
@@ -176,8 +176,9 @@ fn canaries_and_rounds_work_as_in_the_cli() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn forms_refuse_pointless_canaries_and_generated_certificates() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     node.secret("db", run(&node, "swarm ca").as_bytes());
@@ -195,7 +196,7 @@ fn forms_refuse_pointless_canaries_and_generated_certificates() {
 
 #[test]
 fn only_an_audited_post_returns_values() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     node.secret("db", b"\n<b>hush\r\n");
@@ -223,8 +224,9 @@ fn only_an_audited_post_returns_values() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn refused_actions_name_the_missing_permission() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     node.secret("db", b"hush");
     node.coffer_reading(&["config", "create", "db", "-"], b"hush").assert_ok();

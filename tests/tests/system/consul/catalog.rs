@@ -7,8 +7,9 @@ use serde_json::json;
 use crate::access::people::{as_root, words};
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn tasks_are_listed_until_they_have_drained() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let (daemon, _worker) = (manager.start_cluster(), worker.start());
     let node = cluster::add_worker(&worker, &manager);
     let admin = consul_api::enable(&manager);

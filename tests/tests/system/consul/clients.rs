@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use coffer_tests::wait_until;
 use coffer_tests::{Node, Run, binaries, cluster, consul_api, packages, programs};
-use coffer_tests::{skipped, wait_until};
 
 use crate::access::people::Background;
 
@@ -56,16 +56,17 @@ impl Drop for Shell<'_> {
     }
 }
 
-/// Runs `test` as an admin of a new cluster, unless the client is unavailable.
+/// Runs `test` as an admin of a new cluster.
 fn with_client(name: &str, test: impl FnOnce(&Shell)) {
-    let Some([node]) = cluster::nodes() else { return };
-    let Some(path) = programs::install(node.scratch(), &[name]) else { return };
+    let [node] = cluster::nodes();
+    let path = programs::install(node.scratch(), &[name]);
     let _daemon = node.start_cluster();
     let token = consul_api::enable(&node).token().unwrap().to_owned();
     test(&Shell { node: &node, path, token });
 }
 
 #[test]
+#[ignore = "needs Consul: run .ci/interop consul"]
 fn consul_cli_manages_keys_and_services() {
     with_client("consul", |shell| {
         shell.run(r#". "$SCRIPTS/consul.sh""#);
@@ -77,10 +78,9 @@ fn consul_cli_manages_keys_and_services() {
 }
 
 #[test]
+#[ignore = "needs py-consul: run .ci/interop consul"]
 fn py_consul_passes_its_own_kv_suite() {
-    let Some(source) = packages::python_source("py_consul", "1.8.0") else {
-        return skipped("needs py-consul's source from PyPI");
-    };
+    let source = packages::python_source("py_consul", "1.8.0");
     with_client("py-consul", |shell| {
         // The deselected test needs sessions, which Coffer refuses.
         let output = shell.run(&format!(

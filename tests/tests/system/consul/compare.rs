@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::consul_api::{self, Client, Reply};
 use coffer_tests::node::{clean, own_address};
-use coffer_tests::{cluster, programs, skipped, wait_until};
+use coffer_tests::{cluster, programs, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::people::Background;
@@ -113,10 +113,10 @@ impl Server {
     }
 }
 
-fn start_consul() -> Option<(Background, Client)> {
+fn start_consul() -> (Background, Client) {
     let addr = own_address();
     let (ip, _) = addr.split_once(':').unwrap();
-    let mut command = clean(&programs::consul()?);
+    let mut command = clean(&programs::consul());
     command.args(["agent", "-dev", "-node", "real", "-bind", ip, "-client", ip]);
     command.args(["-hcl", "disable_update_check = true"]);
     let process = Background(command.stdout(Stdio::null()).spawn().unwrap());
@@ -125,15 +125,14 @@ fn start_consul() -> Option<(Background, Client)> {
         let reply = client.try_send("GET", "catalog/service/consul", b"");
         reply.is_some_and(|reply| reply.json[0]["NodeMeta"].is_object())
     });
-    Some((process, client))
+    (process, client)
 }
 
 #[test]
+#[ignore = "needs Consul: run .ci/interop consul"]
 fn responses_match_those_of_a_real_consul() {
-    let Some([node]) = cluster::nodes() else { return };
-    let Some((_process, client)) = start_consul() else {
-        return skipped("needs Consul from conda-forge");
-    };
+    let [node] = cluster::nodes();
+    let (_process, client) = start_consul();
     let _daemon = node.start_cluster();
     let (mut consul, mut coffer) = (Server::new(client), Server::new(consul_api::enable(&node)));
     let too_large = format!("PUT kv/large {}", "x".repeat(524_289));

@@ -71,9 +71,10 @@ fn with_status(status: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs dig: run .ci/run"]
 fn dns_serves_only_its_zone_within_limits() {
-    let Some([node]) = cluster::nodes() else { return };
-    let Some(path) = programs::install(node.scratch(), &["dig", "haproxy"]) else { return };
+    let [node] = cluster::nodes();
+    let path = programs::install(node.scratch(), &["dig", "haproxy"]);
     let _daemon = node.start_cluster();
     let (client, dig) = (consul_api::enable(&node), Dig::at(&node, &path));
     assert!(TcpStream::connect(dig.server).is_err(), "DNS must be off by default");
@@ -203,9 +204,10 @@ fn check_address_changes(node: &Node, dig: &Dig<'_>) {
 }
 
 #[test]
+#[ignore = "needs dig: run .ci/run"]
 fn dns_lists_tasks_without_a_majority() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
-    let Some(path) = programs::install(nodes[0].scratch(), &["dig"]) else { return };
+    let nodes = cluster::nodes::<2>();
+    let path = programs::install(nodes[0].scratch(), &["dig"]);
     let mut daemons = cluster::form(&nodes);
     coffer(&nodes[0], "swarm update --dns-addr 8600");
     let service = "--name web --mode global --label consul.port=80 -- sleep infinity";

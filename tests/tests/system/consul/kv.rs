@@ -5,12 +5,12 @@ use std::{fs, thread};
 use coffer_tests::consul_api::{self, Client, Connection};
 use coffer_tests::engine::Engine;
 use coffer_tests::wire::field;
-use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
+use coffer_tests::{Node, Wire, cluster, needs, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::people::{as_root, words};
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::end_to_end::credentials::{read_credential, request_credential};
 use crate::engine::consumers::{docker, remove};
 use crate::engine::volumes::node_beside;
 
@@ -32,8 +32,9 @@ fn watch(client: &Client, path: &str) -> (u64, Connection) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn consul_keys_are_configs_with_indexes() {
-    let Some([node, restored]) = cluster::nodes() else { return };
+    let [node, restored] = cluster::nodes();
     let daemon = node.start_cluster();
     let client = consul_api::enable(&node);
     writes_follow_the_index_rules(&client);
@@ -103,7 +104,7 @@ fn folder_key_does_not_hide_its_folder(node: &Node, client: &Client) {
 
 #[test]
 fn consul_keys_follow_rights_and_never_reach_secrets() {
-    let Some([node]) = cluster::nodes() else { return };
+    let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
     let id = node.secret("consul/db", b"hidden");
@@ -139,8 +140,10 @@ fn consul_keys_follow_rights_and_never_reach_secrets() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn granted_key_is_live_and_cannot_be_deleted() {
-    let Some([node, worker]) = credentials::node().and_then(|_| cluster::nodes()) else { return };
+    needs::root();
+    let [node, worker] = cluster::nodes();
     let _daemons = [node.start_cluster(), worker.start()];
     let id = cluster::add_worker(&worker, &node);
     let client = consul_api::enable(&node);
@@ -165,9 +168,10 @@ fn granted_key_is_live_and_cannot_be_deleted() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn key_changes_inside_a_running_container() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine).map(Node::with_address) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine).with_address();
     let _daemon = node.start_cluster();
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/mode", "one"));
@@ -183,9 +187,10 @@ fn key_changes_inside_a_running_container() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn concurrent_writers_on_two_managers_all_succeed() {
     const ROUNDS: usize = 5;
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let first = consul_api::enable(&nodes[0]);
     let second = consul_api::client(&nodes[1]).with_token(first.token().unwrap());

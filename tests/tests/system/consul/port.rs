@@ -36,8 +36,9 @@ fn status_line(mut socket: &TcpStream) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn consul_port_follows_its_setting() {
-    let Some([node]) = cluster::nodes() else { return };
+    let [node] = cluster::nodes();
     let daemon = node.start_cluster();
     let update = |to: &str| node.coffer(&words(&format!("swarm update --consul-addr {to}")));
     refused(update("http://0.0.0.0:8500"), "only on loopback");
@@ -69,7 +70,7 @@ fn consul_port_follows_its_setting() {
 
 #[test]
 fn consul_port_needs_token_and_rejects_unsupported_features() {
-    let Some([node]) = cluster::nodes() else { return };
+    let [node] = cluster::nodes();
     let daemon = node.start_cluster();
     let (admin, anonymous) = (consul_api::enable(&node), client(&node));
     let (token, own) = (admin.token().unwrap(), node.address().unwrap());
@@ -101,8 +102,9 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn blocking_queries_outlive_the_leader_but_not_their_rights() {
-    let Some(nodes) = cluster::nodes::<3>() else { return };
+    let nodes = cluster::nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let admin = consul_api::enable(&nodes[0]);
     let leader = cluster::leader(&nodes.each_ref());
@@ -129,8 +131,9 @@ fn blocking_queries_outlive_the_leader_but_not_their_rights() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn blocking_queries_are_bounded_and_leave_room_for_writes() {
-    let Some([node]) = cluster::nodes() else { return };
+    let [node] = cluster::nodes();
     raise_descriptor_limit(8_192);
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);

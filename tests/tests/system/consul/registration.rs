@@ -31,7 +31,7 @@ fn count(client: &Client, query: &str) -> usize {
 
 #[test]
 fn instances_belong_to_the_identity_that_registered_them() {
-    let Some([node]) = cluster::nodes() else { return };
+    let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
     let [shop, bank] =
@@ -98,8 +98,9 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn restore_keeps_instances_and_resumes_their_checks() {
-    let Some([old, new]) = cluster::nodes() else { return };
+    let [old, new] = cluster::nodes();
     let (daemon, _empty) = (old.start_cluster(), new.start());
     consul_api::enable(&old);
     let app = with_role(&old, "app", "registrar", "*");
@@ -121,8 +122,9 @@ fn restore_keeps_instances_and_resumes_their_checks() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn ttl_checks_work_through_followers_and_leader_changes() {
-    let Some(nodes) = cluster::nodes::<3>() else { return };
+    let nodes = cluster::nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let follower = &nodes[(leader + 1) % 3];
@@ -158,10 +160,11 @@ fn ttl_checks_work_through_followers_and_leader_changes() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn probes_reach_only_the_callers_own_address() {
-    let Some(hosts) = Hosts::for_test(1) else { return };
+    let hosts = Hosts::for_test(1);
     let metrics = vec![("COFFERD_METRICS_ADDR".to_owned(), "127.0.0.1:9323".to_owned())];
-    let node = Node::for_test().unwrap().on_host(&hosts, 0).with_environment(metrics);
+    let node = Node::for_test().on_host(&hosts, 0).with_environment(metrics);
     let daemon = node.start_cluster();
     as_root(&node, "swarm update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
     let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));

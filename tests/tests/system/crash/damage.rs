@@ -84,6 +84,7 @@ const END_OF_SECOND: usize = 5 * BLOCK;
 
 // Covers case 27 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn flipped_byte_is_reported_with_file_and_block() {
     let (history, started, mut tried) = (two_segments(150), Instant::now(), 0);
     let (image, mut rng) = (history.disk.image(), SeededRng::new(SeededRng::seed()));

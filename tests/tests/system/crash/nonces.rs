@@ -53,6 +53,7 @@ impl Sealed {
 
 // Covers case 32 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut rng = SeededRng::new(SeededRng::seed());
     let history = run_workload(&mut rng, 45);

@@ -168,6 +168,7 @@ fn is_flush(operation: &Operation) -> bool {
 
 // Covers case 33 in docs/attacks.md.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run .ci/run"]
 async fn key_rotation_survives_a_crash_at_any_flush() {
     let scratch = Scratch::new();
     let disk = FaultyDisk::from(cluster(&scratch).await);

@@ -108,6 +108,7 @@ fn walk(history: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn power_loss_at_any_point_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage");
     let history = run_workload(&mut rng, steps());
@@ -161,6 +162,7 @@ fn second_outage(
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn kill_then_power_loss_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("kill, outage");
     let history = run_workload(&mut rng, steps());
@@ -173,6 +175,7 @@ fn kill_then_power_loss_keeps_acknowledged_writes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn two_power_losses_keep_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage, outage");
     let history = run_workload(&mut rng, steps());

@@ -12,7 +12,7 @@ use crate::damage::{assert_names, cluster, stopped_cluster};
 
 #[test]
 fn damaged_file_prevents_startup_and_is_reported() {
-    let Some(node) = stopped_cluster() else { return };
+    let node = stopped_cluster();
     let first = "log/0000000000000001.seg";
     for (name, at) in [
         (diskkey::NAME, 40),
@@ -39,7 +39,7 @@ fn damaged_file_prevents_startup_and_is_reported() {
 
 #[test]
 fn torn_last_batch_is_truncated_and_reported() {
-    let Some(node) = stopped_cluster() else { return };
+    let node = stopped_cluster();
     let name = "0000000000000003.seg";
     let path = cluster(&node).join("log").join(name);
     let bytes = fs::read(&path).unwrap();
@@ -61,7 +61,7 @@ fn torn_last_batch_is_truncated_and_reported() {
 
 #[test]
 fn missing_file_prevents_startup() {
-    let Some(node) = stopped_cluster() else { return };
+    let node = stopped_cluster();
     for (name, text) in [
         (diskkey::NAME, "cannot open disk.key"),
         (node::NAME, "cannot open node"),

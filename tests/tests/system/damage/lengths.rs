@@ -35,8 +35,9 @@ fn newest(node: &Node, folder: &str, end: &str) -> String {
 
 // Covers case 31 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn huge_lengths_are_rejected_without_large_allocations() {
-    let Some(node) = stopped_cluster() else { return };
+    let node = stopped_cluster();
     let daemon = Daemon::start(&node, with_little_memory(&node));
     // A rotation of the data key ends with a snapshot.
     let before = read(&node, "keyring");

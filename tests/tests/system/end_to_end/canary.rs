@@ -1,13 +1,13 @@
 //! Tests canary rotations, in which a few tasks get a new version first.
 
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs root and /dev/fuse");
-    }
+    needs::root();
+    needs::fuse();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let follow = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = bad ] && exit 3; \

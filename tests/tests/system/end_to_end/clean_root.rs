@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use coffer_tests::binaries::{folder, source_tree};
-use coffer_tests::node::{clean, is_root};
+use coffer_tests::binaries::{programs, source_tree};
+use coffer_tests::node::clean;
 use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{first_with_argument, with_argument};
-use coffer_tests::{Run, Scratch, skipped, wait_until};
+use coffer_tests::{Run, Scratch, needs, wait_until};
 
 mod release;
 
@@ -99,24 +99,16 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Boots a machine. Reports a skip and returns `None` if that is not possible.
-    pub(crate) fn for_test() -> Option<Self> {
-        Self::boot(None, &[PACK, LATER].concat(), &[folder(), source_tree()])
+    /// Boots a machine.
+    pub(crate) fn for_test() -> Self {
+        Self::boot("bookworm", &[PACK, LATER].concat(), &[programs(), source_tree()])
     }
 
     /// Boots a Debian release, after a script has created and filled the directory `packages`.
-    fn boot(codename: Option<&str>, script: &str, args: &[&Path]) -> Option<Self> {
-        if !is_root() {
-            skipped("needs root to boot a separate systemd");
-            return None;
-        }
-        coffer_tests::programs::require(&["ip"])?;
-        let Some(root) = debian_root(codename) else {
-            skipped(
-                "needs a clean root file system, but debootstrap is missing or cannot download one",
-            );
-            return None;
-        };
+    fn boot(codename: &str, script: &str, args: &[&Path]) -> Self {
+        needs::root();
+        needs::programs(&["ip"]);
+        let root = debian_root(codename);
         let scratch = Scratch::new();
         let mut pack = clean(Path::new("sh"));
         pack.args(["-ec", script, "sh"]).args(args);
@@ -131,18 +123,16 @@ impl Machine {
         // A separate process group lets the script clean up if the test's group is killed.
         let keeper = keeper.process_group(0).current_dir(scratch.folder()).spawn().unwrap();
         let mut machine = Self { scratch, keeper };
-        let mut is_refused = false;
         wait_until("systemd has started everything", || {
-            is_refused = machine.keeper.try_wait().unwrap().is_some();
-            is_refused || machine.has_started()
+            let log = || fs::read_to_string(machine.scratch.path("log")).unwrap();
+            assert!(
+                machine.keeper.try_wait().unwrap().is_none(),
+                "cannot boot systemd:\n{}",
+                log()
+            );
+            machine.has_started()
         });
-        if is_refused {
-            let log = fs::read_to_string(machine.scratch.path("log")).unwrap();
-            let reason = log.lines().next_back().unwrap_or_default();
-            skipped(&format!("cannot boot a separate systemd: {reason}"));
-            return None;
-        }
-        Some(machine)
+        machine
     }
 
     /// Adds an image's programs and libraries that the machine does not have yet.
@@ -201,8 +191,9 @@ impl Drop for Machine {
 }
 
 #[test]
+#[ignore = "needs systemd: run .ci/run"]
 fn debian_package_installs_upgrades_and_purges_under_systemd() {
-    let Some(machine) = Machine::for_test() else { return };
+    let machine = Machine::for_test();
     install_upgrade_and_purge(&machine);
 }
 
@@ -213,8 +204,9 @@ const MOUNT_VOLUME: &str = r#"perl -MIO::Socket::UNIX -e 'for (qw(Create Mount))
 	print <$driver> }' && mount --bind /run/coffer/volumes/shown/shop /srv"#;
 
 #[test]
+#[ignore = "needs systemd: run .ci/run"]
 fn package_scripts_handle_mounted_volumes_and_autolock() {
-    let Some(machine) = Machine::for_test() else { return };
+    let machine = Machine::for_test();
     let install = || machine.run("dpkg --install /media/later.deb 2>&1");
     install();
     let created = machine.run("coffer swarm init --volumes --api-addr 127.0.0.1:2376");

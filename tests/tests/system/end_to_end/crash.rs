@@ -19,8 +19,9 @@ const READ_BACK: usize = 40;
 type Acknowledged = BTreeMap<String, String>;
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn acknowledged_secrets_survive_a_kill_at_any_moment() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let mut daemon = node.start_cluster();
     let mut all = Acknowledged::new();
     for round in 0..ROUNDS {

@@ -7,11 +7,12 @@ use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use coffer_tests::scratch::random_name;
 use coffer_tests::supervisor::kill_daemon;
 use coffer_tests::wait::WAIT_TIMEOUT;
-use coffer_tests::{Daemon, Node, Operator, cluster, wait_until};
+use coffer_tests::{Daemon, Node, Operator, cluster, needs, wait_until};
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, socket_with,
 };
@@ -23,13 +24,10 @@ const UNIT_BYTES_MAX: usize = 1 << 20;
 /// for a response.
 const SILENT: usize = 70;
 
-pub(crate) fn node() -> Option<Node> {
-    let node = Node::for_test()?;
-    if !coffer_tests::node::is_root() {
-        coffer_tests::skipped("needs root, because systemd reads credentials as root");
-        return None;
-    }
-    Some(node)
+pub(crate) fn node() -> Node {
+    let node = Node::for_test();
+    needs::root();
+    node
 }
 
 fn credentials(node: &Node) -> PathBuf {
@@ -73,8 +71,9 @@ fn shop(node: &Node) -> String {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unit_reads_only_secrets_granted_to_its_service() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     node.secret("other", b"of nobody");
     let secret = shop(&node);
@@ -97,8 +96,10 @@ fn unit_reads_only_secrets_granted_to_its_service() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unit_reads_its_secret_after_promotion_and_demotion() {
-    let Some([manager, node]) = node().and_then(|_| cluster::nodes::<2>()) else { return };
+    needs::root();
+    let [manager, node] = cluster::nodes::<2>();
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
     manager.secret("db-password", b"initial");
@@ -117,8 +118,9 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn node_without_volume_plugin_is_reported_with_a_hint() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
     let shows_hint = |args: &[&str]| {
@@ -139,8 +141,9 @@ fn node_without_volume_plugin_is_reported_with_a_hint() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn only_root_can_read_credentials() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     shop(&node);
     let socket = credentials(&node);
@@ -160,16 +163,19 @@ fn only_root_can_read_credentials() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn idle_units_do_not_block_others() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     shop(&node);
     let silent: Vec<_> =
         (0..SILENT).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
+    let start = Instant::now();
     assert_eq!(
         read_credential(request_credential(&node, "shop.service", "db-password")).as_deref(),
         Some("one")
     );
+    assert!(start.elapsed() < Duration::from_secs(20), "waited {:?}", start.elapsed());
     drop(silent);
     daemon.stop();
 }
@@ -193,8 +199,9 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
 /// The daemon exits not only in a crash but on every upgrade. If a pending connection were simply
 /// closed, the unit would start with an empty secret.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn daemon_kill_never_yields_an_empty_credential() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).assert_ok();
     // The service's tasks keep failing, so the credential request waits for the next task.

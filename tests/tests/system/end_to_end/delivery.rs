@@ -4,18 +4,16 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use coffer_tests::processes::first_with_argument;
-use coffer_tests::{Node, wait_for, wait_until};
+use coffer_tests::{Node, needs, wait_for, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
 /// Returns a node that delivers secrets through FUSE and whose tasks this process can inspect.
-fn node() -> Option<Node> {
-    let node = Node::for_test()?;
-    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        coffer_tests::skipped("needs root and /dev/fuse");
-        return None;
-    }
-    Some(node)
+fn node() -> Node {
+    let node = Node::for_test();
+    needs::root();
+    needs::fuse();
+    node
 }
 
 const READER: &str = "while :; do now=$(cat /run/secrets/pw) || echo failed; \
@@ -33,8 +31,9 @@ fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
 
 // Covers cases 62, D45 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let from_outside = |pid: u32| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).ok();
@@ -64,8 +63,9 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn allowed_and_denied_opens_are_audited() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     let verify = || node.coffer(&["audit", "verify", "--opens"]).assert_ok();
     assert!(verify().ends_with(" opens: 0 records, chain intact\n"));
@@ -94,8 +94,9 @@ fn allowed_and_denied_opens_are_audited() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     let states = |name: &str| {
         let format = "{{.CurrentState}}|{{.Error}}";
@@ -129,8 +130,9 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
 
 // Covers case D11 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_without_free_descriptors_is_rejected_cleanly() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let pid = Pid::from_raw(daemon.pid().try_into().unwrap());
@@ -179,8 +181,9 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn nested_secrets_rotate_atomically_in_every_mode() {
-    let Some(node) = node() else { return };
+    let node = node();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let script = "echo variable $PW; while :; do now=$(cd -P /run/secrets/..data && cat pw tls/a/key); \

@@ -5,8 +5,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use coffer_tests::node::{clean, has_user_namespaces, is_root};
-use coffer_tests::{Run, Scratch, binaries, processes, skipped};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Run, Scratch, binaries, needs, processes};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The ID of an unprivileged user, which does not need an account.
@@ -14,26 +14,20 @@ const UNPRIVILEGED_UID: u32 = 61_237;
 
 #[test]
 fn dev_runs_the_demo_and_cleans_up() {
-    if !is_root() && !has_user_namespaces(|_| {}) {
-        return skipped("needs root or user namespaces");
-    }
+    needs::daemon();
     run_demo(&Scratch::new(), &mut clean(&binaries::coffer()), |dev| {
         Run::of(dev.arg("--exit"), b"").assert_ok()
     });
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn dev_works_for_an_unprivileged_user() {
-    if !is_root() {
-        // `dev_runs_the_demo_and_cleans_up` already runs unprivileged in this case.
-        return;
-    }
+    needs::root();
     let as_somebody = |command: &mut Command| {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
-    if !has_user_namespaces(as_somebody) {
-        return skipped("unprivileged user namespaces are disabled");
-    }
+    needs::user_namespaces(as_somebody);
     let scratch = Scratch::new();
     let (coffer, _) = binaries::installed(&scratch);
     let mut command = clean(&coffer);

@@ -62,8 +62,9 @@ impl Plugin {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn plugin_provides_and_refreshes_secret_values() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let folder = node.scratch().path("plugins").display().to_string();
     let node = node.with_environment(vec![("COFFERD_PLUGIN_DIR".to_owned(), folder)]);
     let plugin = Plugin::start(&node, "safe");

@@ -5,8 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::thread;
 
-use coffer_tests::node::is_root;
-use coffer_tests::{Node, cluster, skipped, wait_until};
+use coffer_tests::{Node, cluster, needs, wait_until};
 
 const SILENT: &str = "(Docker not responding)";
 
@@ -35,11 +34,10 @@ fn with_engine(node: Node) -> Node {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
-    if !is_root() {
-        return skipped("needs root, as --runner docker does");
-    }
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    needs::root();
+    let nodes = cluster::nodes::<2>();
     let [manager, worker] = nodes.map(with_engine);
     let daemon = manager.start_cluster();
     let working = worker.start();

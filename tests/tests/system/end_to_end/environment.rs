@@ -4,8 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use coffer_tests::trace::may_read_memory_of;
-use coffer_tests::{Daemon, Node, Run};
+use coffer_tests::{Daemon, Node, Run, needs};
 use serde_json::Value;
 
 /// A script that prints the value's digest instead of the value.
@@ -39,8 +38,10 @@ fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn environment_secret_is_delivered_and_rotated() {
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     // The value ends in a newline, as from `echo`. The newline is not part of the password.
     let made = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
@@ -49,9 +50,7 @@ fn environment_secret_is_delivered_and_rotated() {
     let script = format!("{PRINT_DIGEST}; exec sleep 1000");
     node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", &digest("correct horse"));
-    if may_read_memory_of(daemon.pid()) {
-        assert_only_in_command_environment(&daemon, "correct horse");
-    }
+    assert_only_in_command_environment(&daemon, "correct horse");
     let shown = node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
     assert!(shown.contains("Secrets       pw (env DB)\n"), "{shown}");
     let shown = node.coffer(&["service", "inspect", "web"]).assert_ok();
@@ -65,7 +64,7 @@ fn environment_secret_is_delivered_and_rotated() {
 
 #[test]
 fn unusable_environment_secret_is_rejected_with_a_reason() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"correct horse");
     node.secret("key", b"a\0b");

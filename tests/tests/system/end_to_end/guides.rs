@@ -12,7 +12,7 @@ use std::time::Duration;
 use coffer_tests::engine::Engine;
 use coffer_tests::hosts::{Hosts, on};
 use coffer_tests::node::clean;
-use coffer_tests::{Run, Scratch, binaries, programs, wait_until};
+use coffer_tests::{Run, Scratch, binaries, needs, programs, wait_until};
 
 mod steps;
 
@@ -41,8 +41,8 @@ fn guides() -> Vec<(String, String)> {
     guides.chain([root.join("README.md")]).map(named).collect()
 }
 
-/// A guide's requirements. Each kind has its own test, so that a failed download cannot skip the
-/// guides that need only Coffer.
+/// A guide's requirements. Each kind has its own test, so that the gate need not download every
+/// client.
 #[derive(Clone, Copy, PartialEq)]
 enum GuideKind {
     Plain,
@@ -102,14 +102,14 @@ fn fill_placeholders(text: &str, screen: &str) -> String {
 }
 
 impl GuideRunner {
-    /// Creates the hosts. Reports a skip and returns `None` if that is not possible.
-    fn new(name: String, count: usize, needs: &[&str], engine: Option<&Engine>) -> Option<Self> {
-        let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count)?);
-        programs::require(&["curl", "openssl", "python3", "ssh-keygen"])?;
-        programs::install(&scratch, needs)?;
+    /// Creates the hosts.
+    fn new(name: String, count: usize, needs: &[&str], engine: Option<&Engine>) -> Self {
+        let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count));
+        needs::programs(&["curl", "openssl", "python3", "ssh-keygen"]);
+        programs::install(&scratch, needs);
         let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);
         let shells = (0..count).map(start).collect();
-        Some(Self { name, scratch, hosts, shells })
+        Self { name, scratch, hosts, shells }
     }
 
     fn screen(&self) -> String {
@@ -207,7 +207,7 @@ fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
             continue;
         };
         let needs: Vec<&str> = steps.iter().flat_map(GuideStep::programs).collect();
-        let Some(runner) = GuideRunner::new(name, count, &needs, engine) else { return };
+        let runner = GuideRunner::new(name, count, &needs, engine);
         runners.push((runner, steps));
     }
     let count_min = if kind == GuideKind::Clients { 1 } else { 3 };
@@ -220,11 +220,13 @@ fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn guides_work_as_written() {
     run_guides(GuideKind::Plain, None);
 }
 
 #[test]
+#[ignore = "needs many clients: run .ci/interop guides"]
 fn client_guides_work_as_written() {
     run_guides(GuideKind::Clients, None);
 }
@@ -244,9 +246,10 @@ fn images(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn container_guides_work_as_written() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(image) = engine.image() else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
@@ -284,6 +287,7 @@ fn few_guide_blocks_are_skipped() {
 
 /// Checks the inline commands in the prose, including their flags.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn commands_named_in_guides_exist() {
     let mut wrong = Vec::new();
     for (name, text) in guides() {
@@ -308,8 +312,9 @@ fn commands_named_in_guides_exist() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn claiming_a_used_subnet_does_not_delete_it() {
-    let Some(hosts) = Hosts::for_test(1) else { return };
+    let hosts = Hosts::for_test(1);
     let octets = hosts.outside().parse::<std::net::Ipv4Addr>().unwrap().octets();
     for attempt in 1..=2 {
         let claimed = Hosts::claim([octets[1] - 18, octets[2]], 1);

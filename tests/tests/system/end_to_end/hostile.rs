@@ -1,11 +1,12 @@
 //! Tests hostile tasks that try to exhaust processes, memory or CPU, make dangerous system calls,
 //! or reach the node port. Other tasks and the daemon must keep running.
 
-use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
+use std::{fs, thread};
 
-use coffer_tests::{Daemon, Node, skipped, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_for, wait_until};
+use rustix::thread::{CapabilitySet, capabilities};
 
 /// A script that evaluates each argument and prints `ok` or the errno name.
 const TRY_EACH: &str = r#"
@@ -30,27 +31,18 @@ print("threads:", count, flush=True)
 "#;
 
 /// Returns a node that runs as root, so that it has cgroups, and that has Python for its tasks.
-fn node_with(environment: &[(&str, &str)]) -> Option<Node> {
-    if !coffer_tests::node::is_root() {
-        skipped("needs root for cgroups");
-        return None;
-    }
-    if Command::new("/usr/bin/python3").arg("--version").output().is_err() {
-        skipped("needs python3");
-        return None;
-    }
+fn node_with(environment: &[(&str, &str)]) -> Node {
+    needs::root();
+    needs::programs(&["/usr/bin/python3"]);
     let own = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Some(Node::for_test()?.with_address().with_environment(own.collect()))
+    Node::for_test().with_address().with_environment(own.collect())
 }
 
-/// Starts the daemon, or skips the test if its startup log contains `lack`.
-fn started<'a>(node: &'a Node, lack: &str) -> Option<Daemon<'a>> {
+/// Starts the daemon, and checks that its log does not contain `lack`.
+fn started<'a>(node: &'a Node, lack: &str) -> Daemon<'a> {
     let daemon = node.start_cluster();
-    if daemon.log().contains(lack) {
-        skipped(&format!("cofferd reports \"{lack}\" on this machine"));
-        return None;
-    }
-    Some(daemon)
+    assert!(!daemon.log().contains(lack), "this machine lacks a feature:\n{}", daemon.log());
+    daemon
 }
 
 fn start_once(node: &Node, name: &str, flags: &str, command: &[&str]) {
@@ -77,9 +69,10 @@ fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
-    let Some(node) = node_with(&[]) else { return };
-    let Some(_daemon) = started(&node, "no seccomp filter") else { return };
+    let node = node_with(&[]);
+    let _daemon = started(&node, "no seccomp filter");
     let syscall = |number, first: i32| format!("call(libc.syscall({number}, {first}, 0, 0, 0, 0))");
     assert_outcomes(
         &node,
@@ -104,11 +97,12 @@ fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_is_blocked_from_node_port_but_not_others() {
     let api = coffer_tests::node::own_address();
     let api = api.rsplit_once(':').unwrap().0;
-    let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
-    let Some(_daemon) = started(&node, "can reach the node port") else { return };
+    let node = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]);
+    let _daemon = started(&node, "can reach the node port");
     // The daemon's own flag takes precedence, but the cluster's port is reserved as well.
     node.coffer(&["swarm", "update", "--api-addr", "2375"]).assert_ok();
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
@@ -132,9 +126,10 @@ fn task_is_blocked_from_node_port_but_not_others() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn fork_bomb_and_memory_hog_are_contained() {
-    let Some(node) = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]) else { return };
-    let Some(daemon) = started(&node, "tasks are not limited") else { return };
+    let node = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]);
+    let daemon = started(&node, "tasks are not limited");
     node.secret("pw", b"before");
     let reads = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
     start_once(&node, "neighbour", "--secret pw", &reads);
@@ -160,9 +155,10 @@ fn fork_bomb_and_memory_hog_are_contained() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
-    let Some(node) = node_with(&[]) else { return };
-    let Some(_daemon) = started(&node, "tasks are not limited") else { return };
+    let node = node_with(&[]);
+    let _daemon = started(&node, "tasks are not limited");
     for (name, flags, expected) in
         [("usual", "", "threads: 4096"), ("few", "--limit-pids 7", "threads: 7")]
     {
@@ -188,17 +184,24 @@ fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
 }
 
 #[test]
+#[ignore = "needs Linux 6.1: run .ci/run"]
 fn oom_protection_covers_the_daemon_but_not_tasks() {
-    let Some(node) = node_with(&[]) else { return };
-    let Some(daemon) = started(&node, "may kill cofferd") else { return };
+    needs::root();
+    // Root in a container usually lacks this capability.
+    if !capabilities(None).unwrap().effective.contains(CapabilitySet::SYS_RESOURCE) {
+        return crate::kernels::run_in_guest(thread::current().name().unwrap());
+    }
+    let node = Node::for_test();
+    let daemon = started(&node, "may kill cofferd");
     let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
     assert!(score.starts_with('-'), "{score}");
     assert_eq!(node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).word(), "0");
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_holding_its_pipe_lock_does_not_block_daemon() {
-    let Some(node) = node_with(&[]) else { return };
+    let node = node_with(&[]);
     let daemon = node.start_cluster();
     // Each line wakes the daemon's reader, which then finds the pipe locked by the next `splice`.
     let holds = "import os, socket, threading\n\

@@ -5,16 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use coffer_tests::binaries::{folder, source_tree};
-use coffer_tests::node::{clean, is_root};
-use coffer_tests::{Daemon, Node, Run, Scratch, skipped};
+use coffer_tests::binaries::{programs, source_tree};
+use coffer_tests::node::clean;
+use coffer_tests::{Daemon, Node, Run, Scratch, needs};
 
 /// Runs a `Makefile` target with the binaries under test, and returns its output.
 #[track_caller]
 fn make(target: &str, root: &Path) -> String {
     let mut make = clean(Path::new("make"));
     make.arg(target).arg(format!("DESTDIR={}", root.display()));
-    make.arg(format!("PROGRAMS={}", folder().display()));
+    make.arg(format!("PROGRAMS={}", programs().display()));
     Run::of(make.current_dir(source_tree()), b"").assert_ok()
 }
 
@@ -84,11 +84,10 @@ fn uninstall_keeps_settings_and_state() {
 
 /// Capabilities that the systemd unit drops for the daemon are also unavailable to tasks.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn tasks_work_with_the_systemd_units_capabilities() {
-    let Some(node) = Node::for_test() else { return };
-    if !is_root() {
-        return skipped("a supervisor needs root");
-    }
+    needs::root();
+    let node = Node::for_test();
     let unit = fs::read_to_string(source_tree().join("packaging/coffer.service")).unwrap();
     let taken = unit.lines().find_map(|line| line.strip_prefix("CapabilityBoundingSet=~"));
     let taken = taken.unwrap().to_lowercase().replace("cap_", "-").replace(' ', ",");
@@ -120,7 +119,7 @@ fn program(scratch: &Scratch, path: &str, script: &str) {
 #[track_caller]
 fn package(scratch: &Scratch) -> String {
     for name in ["coffer", "cofferd"] {
-        let script = format!("exec {} \"$@\"", folder().join(name).display());
+        let script = format!("exec {} \"$@\"", programs().join(name).display());
         program(scratch, &format!("programs/{name}"), &script);
     }
     let mut pack = clean(&source_tree().join("packaging/deb"));
@@ -171,11 +170,10 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
-    let has = |program| Command::new(program).arg("--version").output().is_ok();
-    if !is_root() || !has("dpkg-deb") || !has("deb-systemd-helper") {
-        return skipped("needs root, dpkg and init-system-helpers");
-    }
+    needs::root();
+    needs::programs(&["dpkg-deb", "deb-systemd-helper", "make"]);
     let scratch = Scratch::new();
     let (root, package) = (host(&scratch), package(&scratch));
     let files = Run::of(Command::new("dpkg-deb").args(["--contents", &package]), b"").assert_ok();

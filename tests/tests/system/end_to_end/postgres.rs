@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use coffer_tests::node::{clean, is_root, own_address};
+use coffer_tests::node::{clean, own_address};
 use coffer_tests::packages::{MOUNT_POINT, debian_image, start_with_mount};
-use coffer_tests::{Node, skipped, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 
 /// A script that runs the server from the root file system `$1` at the address `$2` until stdin
 /// closes. The user "app" has the password "two".
@@ -48,13 +48,11 @@ impl Drop for Server {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: run .ci/run"]
 fn rollback_during_a_canary_restores_the_working_password() {
-    let Some(node) = Node::for_test() else { return };
-    let Some(root) =
-        is_root().then(|| debian_image("postgresql", &["postgresql", "dash"])).flatten()
-    else {
-        return skipped("needs root and Debian's PostgreSQL");
-    };
+    needs::root();
+    let node = Node::for_test();
+    let root = debian_image("postgresql", &["postgresql", "dash"]);
     let (root, address) = (root.to_str().unwrap(), own_address());
     let mut server = clean(Path::new("unshare"));
     server.args(["--mount", "--ipc", "--pid", "--fork", "sh", "-ec", SERVER, "sh", root, &address]);

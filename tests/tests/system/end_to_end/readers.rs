@@ -1,17 +1,16 @@
 //! Checks that `audit reads` is complete, or reports what is missing.
 
-use coffer_tests::{Node, Run, wait_until};
+use coffer_tests::{Node, Run, needs, wait_until};
 
 fn readers(node: &Node, format: &str) -> Run {
     node.coffer(&["audit", "reads", "--format", format, "pw"])
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn reads_are_summarized_by_reader_and_version() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root");
-    }
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     for _ in 0..120 {

@@ -1,22 +1,17 @@
-//! Tests the release scripts with stand-in programs, and the workflow that runs them.
+//! Tests the release scripts with stand-in programs, and the workflows.
 
 use std::path::Path;
-use std::process::Command;
 
 use coffer_tests::binaries::source_tree;
-use coffer_tests::node::{clean, is_root};
-use coffer_tests::{Run, Scratch, packages, skipped};
+use coffer_tests::node::clean;
+use coffer_tests::{Run, Scratch, needs, packages};
 
 #[test]
+#[ignore = "needs rpm: run .ci/run"]
 fn release_files_are_complete_signed_and_installable() {
-    let has = |program: &&str| Command::new(program).arg("--version").output().is_ok();
-    let has_tools = ["dpkg-deb", "python3", "ssh-keygen"].iter().all(has);
-    if !is_root() || !has_tools || std::env::consts::ARCH != "x86_64" {
-        return skipped("needs root on amd64, dpkg, Python and the OpenSSH client");
-    }
-    let Some(tools) = packages::debian_program("rpm-tools", &["rpm", "busybox-static"]) else {
-        return skipped("needs Debian's rpm and busybox-static");
-    };
+    needs::root();
+    needs::programs(&["dpkg-deb", "make", "python3", "ssh-keygen"]);
+    let tools = packages::debian_program("rpm-tools", &["rpm", "busybox-static"]);
     let (scratch, mut bash) = (Scratch::new(), clean(Path::new("bash")));
     bash.arg(source_tree().join("tests/tests/system/end_to_end/release/check"));
     let run = Run::of(bash.arg(source_tree()).arg(tools).current_dir(scratch.folder()), b"");
@@ -24,10 +19,11 @@ fn release_files_are_complete_signed_and_installable() {
 }
 
 #[test]
-fn release_workflow_passes_actionlint() {
-    let Some(tools) = packages::conda("actionlint", "actionlint") else {
-        return skipped("needs actionlint from conda-forge");
-    };
+#[ignore = "needs actionlint: run .ci/interop packaging"]
+fn workflows_pass_actionlint() {
+    let tools = packages::conda("actionlint", "1.7.12");
     let mut lint = clean(&tools.join("bin/actionlint"));
-    Run::of(lint.arg(source_tree().join(".github/workflows/release.yml")), b"").succeeded();
+    let workflows = std::fs::read_dir(source_tree().join(".github/workflows")).unwrap();
+    lint.args(workflows.map(|entry| entry.unwrap().path()));
+    Run::of(lint.current_dir(source_tree()), b"").succeeded();
 }

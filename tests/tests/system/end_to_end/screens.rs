@@ -5,7 +5,7 @@ use std::path::Path;
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_tests::cluster::{form, nodes};
 use coffer_tests::node::clean;
-use coffer_tests::{Node, Run, binaries, skipped, wait_until};
+use coffer_tests::{Node, Run, binaries, needs, wait_until};
 use serde_json::Value;
 
 use crate::access::people::serving;
@@ -14,18 +14,11 @@ fn piped(node: &Node, args: &str) -> Run {
     node.coffer(&args.split(' ').collect::<Vec<_>>())
 }
 
-fn has_script() -> bool {
-    let exists = clean(Path::new("script")).arg("--version").output().is_ok();
-    if !exists {
-        skipped("needs the script program");
-    }
-    exists
-}
-
 fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
     let (coffer, socket) = (binaries::coffer(), node.socket());
     let (coffer, socket) = (coffer.display(), socket.display());
     let line = format!("stty cols 80 rows 24; {variables} '{coffer}' -H 'unix://{socket}' {args}");
+    needs::programs(&["script"]);
     let mut script = clean(Path::new("script"));
     script.env("TERM", "xterm").env_remove("NO_COLOR").args(["-qec", &line, "/dev/null"]);
     Run::of(&mut script, b"").stdout
@@ -39,8 +32,9 @@ fn add_service(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn output_fits_the_terminal_and_respects_no_color() {
-    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     add_service(&node);
     let commands = "status,status --controllers,secret ls,node ls,service ls,service ps web,audit,\
@@ -57,8 +51,9 @@ fn output_fits_the_terminal_and_respects_no_color() {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn long_names_do_not_turn_the_table_into_a_list() {
-    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret(&"n".repeat(64), b"value");
     let screen = on_terminal(&node, "NO_COLOR=1", "secret ls");
@@ -67,8 +62,9 @@ fn long_names_do_not_turn_the_table_into_a_list() {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn audit_mentions_its_default_limit_once_reached() {
-    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let has_notice = |args| on_terminal(&node, "", args).contains("Showing the last");
     assert!(!has_notice("audit --changes"));
@@ -81,7 +77,7 @@ fn audit_mentions_its_default_limit_once_reached() {
 
 #[test]
 fn volume_that_matches_no_node_causes_a_warning() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("db", b"value");
     let run = piped(&node, "volume create shop --secret db --constraint node.labels.app==typo");
@@ -90,7 +86,7 @@ fn volume_that_matches_no_node_causes_a_warning() {
 
 #[test]
 fn errors_explain_which_token_or_key_is_expected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start();
     for (args, hint) in [
         ("swarm join --token hvs.abc 127.0.0.1:1", "SWMTKN-1-"),
@@ -103,7 +99,7 @@ fn errors_explain_which_token_or_key_is_expected() {
 
 #[test]
 fn read_only_commands_support_json_output() {
-    let Some([node]) = nodes().map(|nodes| nodes.map(serving)) else { return };
+    let [node] = nodes().map(serving);
     let _daemon = node.start_cluster();
     assert_eq!(piped(&node, "swarm update --autolock=true").code, Some(0));
     add_service(&node);
@@ -142,8 +138,9 @@ fn read_only_commands_support_json_output() {
 }
 
 #[test]
+#[ignore = "needs the script program: run .ci/run"]
 fn healthy_root_rotation_prints_each_step_once() {
-    let Some(nodes) = nodes::<2>().filter(|_| has_script()) else { return };
+    let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let output = piped(&nodes[1], "swarm ca --rotate").stdout;
     let steps: Vec<_> = output.lines().filter(|line| line.starts_with("step ")).collect();
@@ -158,7 +155,7 @@ fn healthy_root_rotation_prints_each_step_once() {
 
 #[test]
 fn version_command_works_before_joining_a_cluster() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     assert!(piped(&node, "version").assert_ok().contains("Server:\n Error: "));
     let _daemon = node.start();
     let expected = concat!("Server:\n Version:  ", env!("CARGO_PKG_VERSION"), "\n");
@@ -167,7 +164,7 @@ fn version_command_works_before_joining_a_cluster() {
 
 #[test]
 fn node_filter_must_name_an_existing_node() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     add_service(&node);
     let run = piped(&node, "service ps web --filter node=nosuch");
@@ -177,7 +174,7 @@ fn node_filter_must_name_an_existing_node() {
 
 #[test]
 fn cluster_is_an_alias_of_swarm() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start();
     assert!(piped(&node, "cluster init").assert_ok().starts_with("Swarm initialized"));
 }

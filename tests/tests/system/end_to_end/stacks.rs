@@ -19,8 +19,9 @@ secrets:
 "#;
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_stack_is_deployed_changed_in_place_and_removed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let folder = node.scratch().path("stack");
     fs::create_dir(&folder).unwrap();
@@ -95,7 +96,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
 
 #[test]
 fn invalid_stack_changes_nothing() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("own", b"one");
     let create = ["service", "create", "-d", "--name", "shop_web", "--", "sleep", "1000"];
@@ -147,7 +148,7 @@ fn invalid_stack_changes_nothing() {
 
 #[test]
 fn deploy_rejected_halfway_is_rolled_back() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     let deploy = |text: &str| {
@@ -199,7 +200,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
 
 #[test]
 fn job_cannot_become_a_long_running_service() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let deploy = |mode: &str| {
         let text = format!("services: {{ a: {{ command: 'true', deploy: {{ mode: {mode} }} }} }}");

@@ -38,8 +38,9 @@ fn fill(directory: &Path) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn crash_loop_does_not_fill_the_disk() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let start = |round: u64| {
         let daemon = node.start();
         node.secret(&format!("round-{round}"), b"value");

@@ -6,18 +6,14 @@ use std::process::Command;
 
 use coffer_tests::processes::{first_with_argument, with_argument};
 use coffer_tests::supervisor::{assert_reads_survived, daemon, kill_daemon, wait_for_another};
-use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, binaries, needs, wait_for, wait_until};
 use rustix::process::Signal;
 
-/// Returns a node that can run a supervisor. Reports a skip and returns `None` if that is not
-/// possible.
-fn node() -> Option<Node> {
-    let node = Node::for_test()?;
-    if !coffer_tests::node::is_root() {
-        coffer_tests::skipped("a supervisor needs root");
-        return None;
-    }
-    Some(node)
+/// Returns a node that can run a supervisor.
+fn node() -> Node {
+    let node = Node::for_test();
+    needs::root();
+    node
 }
 
 /// Starts a supervised daemon with a cluster that has the secret `pw`.
@@ -30,8 +26,9 @@ fn supervised(node: &Node) -> Daemon<'_> {
 
 // Covers cases 60, D1, D2, D6 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn supervised_task_survives_a_daemon_kill() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
     let script = format!(
@@ -57,8 +54,9 @@ fn supervised_task_survives_a_daemon_kill() {
 
 /// Debian 12's kernel does not provide `memfd_secret`.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_survives_daemon_kill_without_memfd_secret() {
-    let Some(node) = node() else { return };
+    let node = node();
     let step =
         |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
     let without = [
@@ -87,10 +85,11 @@ fn task_survives_daemon_kill_without_memfd_secret() {
 /// A newer daemon sends fields that the node's other processes do not know, and may run under a
 /// supervisor of a different version.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_survives_upgrade_and_downgrade() {
     const LATER: &str = "COFFER_PLANTED_FIELD";
     for supervisor in [&[][..], &[(LATER, "1")]] {
-        let Some(node) = node() else { return };
+        let node = node();
         let (_, program) = binaries::installed(node.scratch());
         let node = node.running(program.clone(), supervisor);
         let supervisor = supervised(&node);
@@ -133,8 +132,9 @@ fn task_survives_upgrade_and_downgrade() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn exit_status_is_kept_while_the_daemon_is_down() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).assert_ok();
     let marker = format!("brief-{}", node.scratch().name());
@@ -161,8 +161,9 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
 
 /// A locked daemon cannot take over the task, but the task keeps running under the supervisor.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_keeps_running_until_its_locked_manager_leaves() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
     node.secret("pw", b"one");
@@ -197,11 +198,10 @@ fn task_keeps_running_until_its_locked_manager_leaves() {
 
 // Covers case D41 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn pollers_are_woken_after_a_daemon_restart() {
-    let Some(node) = node() else { return };
-    if Command::new("python3").arg("--version").output().is_err() {
-        return coffer_tests::skipped("python3 is needed to wait for a file");
-    }
+    needs::programs(&["python3"]);
+    let node = node();
     let supervisor = supervised(&node);
     let program = "import os,select\n\
         f=os.open('/run/secrets/..events',os.O_RDONLY)\n\
@@ -223,8 +223,9 @@ fn pollers_are_woken_after_a_daemon_restart() {
 
 // Covers case D41 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn open_version_stays_readable_across_daemon_restarts() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = supervised(&node);
     node.secret("beside", b"1");
     let marker = format!("reader-of-{}", node.scratch().name());
@@ -254,8 +255,9 @@ fn open_version_stays_readable_across_daemon_restarts() {
 
 // Covers cases D7, D40 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn hung_daemon_is_replaced_and_tasks_keep_running() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
     let script =
@@ -289,8 +291,9 @@ fn hung_daemon_is_replaced_and_tasks_keep_running() {
 
 // Covers case D4 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
-    let Some(node) = node() else { return };
+    let node = node();
     let mut supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
     let script = format!(
@@ -318,8 +321,9 @@ fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
 
 // Covers case D15 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_is_replaced_when_its_fuse_connection_is_aborted() {
-    let Some(node) = node() else { return };
+    let node = node();
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
     let script = format!("cat /run/secrets/pw; echo; sleep 1000; : # {marker}");

@@ -3,15 +3,15 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use coffer_tests::processes::{first_with_argument, with_argument};
-use coffer_tests::{Daemon, Node, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[test]
 fn two_replicas_run_and_each_reads_the_secret() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
@@ -31,7 +31,7 @@ fn two_replicas_run_and_each_reads_the_secret() {
 
 #[test]
 fn service_logs_keep_stdout_and_stderr_separate() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let script = "echo to out; echo to err >&2; exec sleep 1000";
     node.service("web", &[], script);
@@ -44,7 +44,7 @@ fn service_logs_keep_stdout_and_stderr_separate() {
 
 #[test]
 fn task_runs_with_its_service_settings() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     node.coffer_reading(&["config", "create", "app", "-"], b"level=info").assert_ok();
@@ -80,8 +80,10 @@ fn task_runs_with_its_service_settings() {
 }
 
 #[test]
+#[cfg_attr(no_fuse, ignore = "needs FUSE: run 'sudo chmod 666 /dev/fuse'")]
 fn service_is_updated_scaled_rolled_back_and_signaled() {
-    let Some(node) = Node::for_test() else { return };
+    needs::fuse();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let say = "echo \"$V: $(cat /run/secrets/pw)\"; trap 'echo \"got $(cat /run/secrets/pw)\"' HUP; \
@@ -116,10 +118,8 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     node.coffer(&["service", "scale", "web=1"]).assert_ok();
     wait_until("one task is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
-    if Path::new("/dev/fuse").exists() && coffer_tests::node::is_root() {
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-        node.logs_with("web", "got two");
-    }
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.logs_with("web", "got two");
     let pinned = ["--secret-update", "restart", "--secret-signal", ""];
     node.coffer(&[&["service", "update"][..], &pinned, &["web"]].concat()).assert_ok();
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
@@ -131,7 +131,7 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
 
 #[test]
 fn successful_rollback_is_not_shown_as_a_failure() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let rules = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
     let create = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
@@ -157,7 +157,7 @@ fn successful_rollback_is_not_shown_as_a_failure() {
 /// received the signal.
 #[test]
 fn stopped_task_receives_sigterm_first() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let name = node.scratch().name();
     let script = format!(
@@ -176,8 +176,9 @@ fn stopped_task_receives_sigterm_first() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failed_task_stays_listed_and_is_replaced() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let script = "echo once; exit 3";
     node.service("web", &[], script);
@@ -197,7 +198,7 @@ fn failed_task_stays_listed_and_is_replaced() {
 
 #[test]
 fn unschedulable_task_is_listed_with_the_reason() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let create = ["service", "create", "-d", "--name", "web", "--constraint"];
     node.coffer(&[&create[..], &["node.labels.disk==ssd", "--", "sleep", "1000"]].concat())
@@ -221,7 +222,7 @@ fn unschedulable_task_is_listed_with_the_reason() {
 
 #[test]
 fn missing_command_is_reported_in_the_task_list() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.coffer(&["service", "create", "-d", "--name", "web", "--", "no-such-command"]).assert_ok();
     wait_until("the task is rejected", || {
@@ -233,15 +234,11 @@ fn missing_command_is_reported_in_the_task_list() {
 
 /// Follows the instructions in `docs/how-to/tasks.md` for listening on port 80.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn task_binds_only_low_ports_that_the_node_allows() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to allow low ports");
-    }
-    let lacks = |program: &str, flag: &str| Command::new(program).arg(flag).output().is_err();
-    if lacks("python3", "--version") || lacks("ip", "-V") {
-        return coffer_tests::skipped("needs python3 and ip");
-    }
+    needs::root();
+    needs::programs(&["python3", "ip"]);
+    let node = Node::for_test();
     let daemon = node.cofferd();
     // Use a separate network namespace, because the sysctl is per namespace and the host's ports
     // may be in use.
@@ -264,7 +261,7 @@ fn task_binds_only_low_ports_that_the_node_allows() {
 
 #[test]
 fn task_sees_only_its_granted_secrets() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("mine", b"1");
     node.secret("other", b"2");
@@ -274,7 +271,7 @@ fn task_sees_only_its_granted_secrets() {
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
     // Without FUSE, the files are symlinks into a directory that is swapped atomically.
-    let hidden: &[&str] = if crate::has_fuse() { &[] } else { &["..1", "..data"] };
+    let hidden: &[&str] = if needs::has_fuse() { &[] } else { &["..1", "..data"] };
     let expected = [&["/run:", "secrets", "", "/run/secrets:"], hidden, &["mine", "kept"]].concat();
     assert_eq!(texts[..expected.len().min(texts.len())], expected);
     daemon.stop();
@@ -283,7 +280,7 @@ fn task_sees_only_its_granted_secrets() {
 // Covers cases D3, D5 in docs/attacks.md.
 #[test]
 fn unsupervised_task_dies_and_restarts_with_the_daemon() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
@@ -297,7 +294,7 @@ fn unsupervised_task_dies_and_restarts_with_the_daemon() {
 
 #[test]
 fn run_forwards_output_and_exit_code() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("pw", b"value");
     let read = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
@@ -328,7 +325,7 @@ fn run_forwards_output_and_exit_code() {
 
 #[test]
 fn new_cluster_starts_at_the_highest_feature_level() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     node.coffer(&["swarm", "init"]).assert_ok();
     let status = node.coffer(&["status", "--format", "json"]).stdout;
@@ -339,7 +336,7 @@ fn new_cluster_starts_at_the_highest_feature_level() {
 
 #[test]
 fn job_create_waits_and_fails_if_the_job_fails() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let job = |name: &str, command: &str| {
         let flags = ["--mode", "replicated-job", "--replicas", "2", "--restart-condition", "none"];

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 #[test]
 fn templated_config_is_rendered_per_task_and_follows_rotations() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     let url = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;

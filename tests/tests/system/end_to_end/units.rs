@@ -22,8 +22,9 @@ fn reads(machine: &Machine, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs systemd: run .ci/run"]
 fn units_keep_their_version_unless_they_opt_into_restarts() {
-    let Some(machine) = Machine::for_test() else { return };
+    let machine = Machine::for_test();
     machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
     machine.run("apt-get install -y /media/coffer.deb");
     let founded = machine.run("coffer swarm init --volumes");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use coffer_tests::engine::{Engine, docker};
-use coffer_tests::{Node, Run, packages, skipped, wait_until};
+use coffer_tests::{Node, Run, needs, packages, wait_until};
 
 /// A Compose file with one service that reads two secrets.
 const STACK: &str = "version: '3.7'\nservices:\n  web:\n    image: box:1\n    command: sleep 1000\n    \
@@ -96,8 +96,9 @@ impl Comparison<'_> {
 }
 
 #[test]
+#[ignore = "needs Docker Swarm: run .ci/interop docker"]
 fn docker_cli_output_matches_a_real_swarm() {
-    let Some((engine, node)) = node() else { return };
+    let (engine, node) = node();
     let daemon = node.start();
     let folder = node.scratch().path("client");
     std::fs::create_dir(&folder).unwrap();
@@ -352,11 +353,10 @@ print("done")
 "#;
 
 #[test]
+#[ignore = "needs docker-py: run .ci/interop docker"]
 fn docker_python_sdk_completes_a_full_lifecycle() {
-    let Some(library) = packages::python("docker-sdk", &["docker"]) else {
-        return skipped("needs docker from PyPI, which is not installed and cannot be downloaded");
-    };
-    let Some((engine, node)) = node() else { return };
+    let library = packages::python("docker-sdk");
+    let (engine, node) = node();
     let daemon = node.start();
     let address = node.address().expect("the node has an address").to_owned();
     let socket = format!("unix://{}", node.socket().display());
@@ -370,21 +370,20 @@ fn docker_python_sdk_completes_a_full_lifecycle() {
 }
 
 /// Returns an engine, and a node that uses it to run containers.
-fn node() -> Option<(Engine, Node)> {
-    let engine = Engine::for_test()?;
-    engine.image()?;
+fn node() -> (Engine, Node) {
+    let engine = Engine::for_test();
+    engine.image();
     let host = format!("unix://{}", engine.socket().display());
     let environment = [("COFFERD_RUNNER", "docker".to_owned()), ("COFFERD_DOCKER_HOST", host)];
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-    Some((engine, Node::for_test()?.with_address().with_environment(environment)))
+    (engine, Node::for_test().with_address().with_environment(environment))
 }
 
 #[test]
+#[ignore = "needs bollard: run .ci/interop docker"]
 fn bollard_completes_a_full_lifecycle() {
-    let Some(client) = packages::crates("bollard") else {
-        return skipped("needs bollard from crates.io, which cannot be downloaded");
-    };
-    let Some((engine, node)) = node() else { return };
+    let client = packages::rust_client("bollard");
+    let (engine, node) = node();
     let daemon = node.start();
     let address = node.address().expect("the node has an address").to_owned();
     let run = Run::of(Command::new(client).arg(node.socket()).arg(address), b"");
@@ -395,20 +394,16 @@ fn bollard_completes_a_full_lifecycle() {
 
 /// Runs Docker's client against a node that has no engine.
 fn client_of(node: &Node, line: &str) -> Run {
-    let mut docker = docker().expect("Docker's client is installed");
+    let mut docker = docker();
     docker.env("DOCKER_CONFIG", node.scratch().path("client"));
     docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
     Run::of(docker.args(line.split(' ')), b"")
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
-    if docker().is_none() {
-        return skipped(
-            "needs Debian's docker.io, which is not installed and cannot be downloaded",
-        );
-    }
-    let Some(node) = Node::for_test().map(Node::with_address) else { return };
+    let node = Node::for_test().with_address();
     let daemon = node.start();
     let run = |line: &str| client_of(&node, line);
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>());
@@ -465,14 +460,11 @@ fn lines_of_docs(part: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn docker_cli_connects_remotely_with_a_client_certificate() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some(docker) = docker() else {
-        return skipped(
-            "needs Debian's docker.io, which is not installed and cannot be downloaded",
-        );
-    };
-    let Some(node) = Node::for_test().map(Node::with_address) else { return };
+    needs::programs(&["openssl"]);
+    let docker = docker();
+    let node = Node::for_test().with_address();
     let folder = node.scratch().path("laptop");
     std::fs::create_dir(&folder).unwrap();
     let shell = |lines: &str| {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::engine::Engine;
 use coffer_tests::wait::holds_for;
-use coffer_tests::{Node, Run, cluster, wait_for, wait_until};
+use coffer_tests::{Node, Run, cluster, needs, wait_for, wait_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 
@@ -67,9 +67,10 @@ fn rotate(node: &Node, value: &str) -> Run {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn only_containers_that_opt_in_are_restarted_or_signaled() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     create_volume(&node);
     start(&engine, "plain", &[]);
@@ -119,9 +120,10 @@ PATH=${PATH#*:} runc "$@" || exit
 case " $* " in *" start "*) sleep 2 ;; esac"#;
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn audit_names_a_container_that_is_still_restarting() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let _daemon = node.start_cluster();
     create_volume(&node);
     let (wrapper, runc) = (node.scratch().file("runc", SLOW_RUNC.as_bytes()), engine.socket());
@@ -158,12 +160,11 @@ sys.stdin.read()";
 const LEASE_BREAK: Duration = Duration::from_secs(45);
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
-    if Command::new("python3").arg("--version").output().is_err() {
-        return coffer_tests::skipped("needs python3");
-    }
+    needs::programs(&["python3"]);
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     create_volume(&node);
     start(&engine, "web", &[]);
@@ -206,10 +207,11 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn restarts_roll_node_by_node_and_stop_on_failure() {
-    let Some(engines) = Engine::together(2) else { return };
-    let Some(manager) = node_beside(&engines[0]).map(Node::with_address) else { return };
-    let Some(worker) = node_beside(&engines[1]).map(Node::with_address) else { return };
+    let engines = Engine::together(2);
+    let manager = node_beside(&engines[0]).with_address();
+    let worker = node_beside(&engines[1]).with_address();
     let daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     create_volume(&manager);
@@ -257,9 +259,10 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn containers_restart_after_reboot_once_their_volume_is_ready() {
-    let Some(mut engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let mut engine = Engine::for_test();
+    let node = node_beside(&engine);
     let mut daemon = node.start_cluster();
     create_volume(&node);
     node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();

@@ -8,16 +8,15 @@ use super::images::states;
 use super::mixed::running;
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn rejected_container_is_rescheduled_and_survives_an_engine_hang() {
-    let Some(without) = Engine::for_test() else { return };
-    let Some(with) = Engine::for_test() else { return };
-    if with.image().is_none() {
-        return;
-    }
+    let without = Engine::for_test();
+    let with = Engine::for_test();
+    with.image();
     // Only this engine has the image.
     let tagged = with.call("POST", "/images/box:1/tag?repo=localhost/box&tag=1", "");
     assert_eq!(tagged.unwrap().status, 201);
-    let Some([manager, worker]) = cluster::nodes::<2>() else { return };
+    let [manager, worker] = cluster::nodes::<2>();
     let manager = manager.with_environment(without.environment());
     let worker = worker.with_environment(with.environment());
     let daemon = manager.start_cluster();

@@ -15,11 +15,11 @@ const READER: &str = "echo conf $(cat /etc/app/conf) $(cat /plain) $A $(id -u); 
     now=$(cat /run/secrets/pw) || echo failed; [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done";
 
 /// Returns an engine with an image, and a node that uses it to run containers.
-fn node() -> Option<(Engine, &'static str, Node)> {
-    let engine = Engine::for_test()?;
-    let image = engine.image()?;
+fn node() -> (Engine, &'static str, Node) {
+    let engine = Engine::for_test();
+    let image = engine.image();
     let environment = engine.environment();
-    Some((engine, image, Node::for_test()?.with_environment(environment)))
+    (engine, image, Node::for_test().with_environment(environment))
 }
 
 pub(super) fn containers(engine: &Engine) -> Vec<Value> {
@@ -35,8 +35,9 @@ pub(super) fn states(node: &Node, service: &str) -> String {
 
 // Covers case D47 in docs/attacks.md.
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn container_reads_secrets_across_rotations_and_daemon_kills() {
-    let Some((engine, image, node)) = node() else { return };
+    let (engine, image, node) = node();
     let daemon = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"one");
@@ -80,8 +81,9 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn exited_container_is_reported_and_removed() {
-    let Some((engine, image, node)) = node() else { return };
+    let (engine, image, node) = node();
     let daemon = node.start_cluster();
     let create = |name: &str, flags: &[&str], command: &[&str]| {
         let create = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
@@ -128,8 +130,9 @@ fn exited_container_is_reported_and_removed() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn image_health_check_applies_unless_the_service_overrides_it() {
-    let Some((engine, image, node)) = node() else { return };
+    let (engine, image, node) = node();
     let daemon = node.start_cluster();
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
@@ -157,8 +160,9 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn container_starts_with_its_service_settings() {
-    let Some((engine, image, node)) = node() else { return };
+    let (engine, image, node) = node();
     let daemon = node.start_cluster();
     let folder = node.scratch().path("shared");
     fs::create_dir(&folder).unwrap();
@@ -228,8 +232,9 @@ fn container_starts_with_its_service_settings() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn private_image_is_pulled_with_a_registry_secret() {
-    let Some((engine, image, node)) = node() else { return };
+    let (engine, image, node) = node();
     let registry = Registry::with(&engine, image);
     let daemon = node.start_cluster();
     let create = ["secret", "create", "ghcr", "-"];

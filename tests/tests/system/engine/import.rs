@@ -15,10 +15,11 @@ fn make(engine: &Engine, path: &str, body: &Value) {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(image) = engine.image() else { return };
-    let Some(node) = Node::for_test() else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let address = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": engine.address()});
     make(&engine, "/swarm/init", &address);

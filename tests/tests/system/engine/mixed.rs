@@ -33,13 +33,15 @@ fn is_in_catalog(manager: &Node, address: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn mixed_cluster_keeps_running_while_managers_are_killed() {
-    let Some(stock) = Engine::for_test() else { return };
-    let Some(own) = Engine::for_test() else { return };
-    let Some(image) = stock.image().and_then(|_| own.image()) else { return };
-    let host = |port: u16| Some(Node::for_test()?.listening_at(&stock.host(port)));
-    let Some(managers) = (PORT..PORT + 3).map(host).collect::<Option<Vec<Node>>>() else { return };
-    let worker = Node::for_test().expect("the other nodes could be created").with_address();
+    let stock = Engine::for_test();
+    let own = Engine::for_test();
+    stock.image();
+    let image = own.image();
+    let host = |port: u16| Node::for_test().listening_at(&stock.host(port));
+    let managers: Vec<Node> = (PORT..PORT + 3).map(host).collect();
+    let worker = Node::for_test().with_address();
     let worker = worker.with_environment(own.environment());
     let mut daemons: Vec<Option<Daemon<'_>>> =
         cluster::form(&managers).into_iter().map(Some).collect();

@@ -1,7 +1,7 @@
 //! Deploys realistic Compose files (`tests/stacks`) with images built from Debian's WordPress,
 //! MariaDB, PostgreSQL, Apache and nginx.
 //!
-//! `COFFER_STACKS=1 cargo test -p coffer-tests --test system three_stacks -- --nocapture`
+//! `.ci/long stacks`
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::packages::debian_image;
-use coffer_tests::{Node, Run, binaries, http, skipped, wait_until_none};
+use coffer_tests::{Node, Run, binaries, http, wait_until_none};
 
 /// The packages that the entry point scripts need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
@@ -94,7 +94,7 @@ fn build_images(engine: &Engine) {
         let mut import = Command::new("sh");
         import.args(["-ec", r#"tar -c . | "$0" -H "unix://$1" import - "base/$2""#]);
         import.arg(engine.client().get_program()).arg(engine.socket()).arg(name);
-        succeeded(import.current_dir(root.expect("Debian's packages can be downloaded")));
+        succeeded(import.current_dir(root));
     }
     for (name, base, signal) in IMAGES {
         let args = format!("BASE=base/{base} --build-arg NAME={name} --build-arg SIGNAL={signal}");
@@ -190,13 +190,11 @@ impl Machine<'_> {
 }
 
 #[test]
+#[ignore = "needs 3 GB of images: run .ci/long stacks"]
 fn three_stacks_are_deployed_updated_and_removed() {
-    if std::env::var_os("COFFER_STACKS").is_none() {
-        return skipped("takes minutes; set COFFER_STACKS=1 to run it");
-    }
-    let engine = Engine::with_networks().expect("an engine runs here");
+    let engine = Engine::with_networks();
     build_images(&engine);
-    let node = Node::for_test().expect("the test runs as root").with_address();
+    let node = Node::for_test().with_address();
     let node = node.with_environment(engine.environment());
     let daemon = node.start_cluster();
     for client in ["coffer", "docker"] {

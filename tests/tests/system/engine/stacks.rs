@@ -56,10 +56,11 @@ impl Machine {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn stack_networks_connect_services_and_jobs_then_clean_up() {
-    let Some(engine) = Engine::with_networks() else { return };
-    let Some(_) = engine.image() else { return };
-    let Some(node) = Node::for_test() else { return };
+    let engine = Engine::with_networks();
+    let _ = engine.image();
+    let node = Node::for_test();
     let on = Machine { node: node.with_environment(engine.environment()), engine };
     let daemon = on.node.start_cluster();
     let file = on.node.scratch().path("stack.yml");

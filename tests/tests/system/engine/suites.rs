@@ -1,7 +1,7 @@
 //! Runs docker-py's unmodified integration suites against both a Coffer manager and a Docker
 //! Engine.
 //!
-//! `COFFER_SUITES=1 cargo test -p coffer-tests --test system engine::suites -- --nocapture`
+//! `.ci/long docker-py`
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,13 +10,10 @@ use std::process::Command;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::packages::{python, python_source};
-use coffer_tests::{Node, Run, binaries, skipped};
+use coffer_tests::{Node, Run, binaries};
 
 /// The last version whose source distribution on PyPI includes the tests.
 const VERSION: &str = "7.0.0";
-/// The suites' dependencies. This docker-py version does not work with newer versions of requests.
-const PACKAGES: [&str; 5] =
-    ["pytest==7.4.2", "pytest-timeout==2.1.0", "requests==2.31.0", "paramiko", "packaging"];
 const SUITES: [&str; 7] = [
     "api_secret",
     "api_config",
@@ -64,14 +61,14 @@ impl Outcome {
 }
 
 /// Returns an engine that has the required images.
-fn engine() -> Option<Engine> {
-    let engine = Engine::with_networks()?;
-    let image = engine.image()?;
+fn engine() -> Engine {
+    let engine = Engine::with_networks();
+    let image = engine.image();
     for name in IMAGES {
         let tagged = engine.call("POST", &format!("/images/{image}/tag?repo={name}"), "");
         assert!(tagged.as_ref().is_some_and(|tagged| tagged.status == 201), "{tagged:?}");
     }
-    Some(engine)
+    engine
 }
 
 /// Returns the documentation section about these suites.
@@ -91,15 +88,14 @@ fn listed(part: &str) -> BTreeSet<&str> {
 }
 
 #[test]
+#[ignore = "needs docker-py: run .ci/long docker-py"]
 fn docker_py_failures_match_the_documentation() {
-    if std::env::var_os("COFFER_SUITES").is_none() {
-        return skipped("takes minutes; set COFFER_SUITES=1 to run it");
-    }
-    let source = python_source("docker", VERSION).expect("PyPI has docker-py");
-    let libraries = python("docker-suites", &PACKAGES).expect("PyPI has docker-py's dependencies");
-    let (swarm, behind) = engine().zip(engine()).expect("engines run here");
+    let source = python_source("docker", VERSION);
+    let libraries = python("docker-suites");
+    let swarm = engine();
+    let behind = engine();
     // Like the engine, the node runs on its own host at the default address.
-    let node = Node::for_test().expect("the test runs as root").on_host(behind.hosts(), 0);
+    let node = Node::for_test().on_host(behind.hosts(), 0);
     let node = node.listening_at("0.0.0.0:2377").with_environment(behind.environment());
     let daemon = node.start();
     let [own, other] = [node.socket(), swarm.socket()];

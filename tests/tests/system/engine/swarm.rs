@@ -22,11 +22,11 @@ struct Machines {
 }
 
 impl Machines {
-    fn for_test() -> Option<Self> {
+    fn for_test() -> Self {
         let mut all = Vec::new();
-        for (at, engine) in Engine::together(3)?.into_iter().enumerate() {
-            engine.image()?;
-            let node = Node::for_test()?.on_host(engine.hosts(), at);
+        for (at, engine) in Engine::together(3).into_iter().enumerate() {
+            engine.image();
+            let node = Node::for_test().on_host(engine.hosts(), at);
             let plugins = node.scratch().path("plugins");
             fs::create_dir(&plugins).unwrap();
             let plugins = plugins.display().to_string();
@@ -44,7 +44,7 @@ impl Machines {
         }
         let folder = all[0].1.scratch().path("shared");
         fs::create_dir(&folder).unwrap();
-        Some(Self { all, folder })
+        Self { all, folder }
     }
 
     /// Runs a shell command on one machine.
@@ -120,8 +120,9 @@ fn squeezed(line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn docker_swarm_guide_works_as_written() {
-    let Some(machines) = Machines::for_test() else { return };
+    let machines = Machines::for_test();
     machines.init_swarm();
     let daemons: Vec<Daemon<'_>> = machines.all.iter().map(|(_, node)| node.start()).collect();
     let guide = binaries::source_tree().join("docs/how-to/docker-swarm.md");

@@ -160,21 +160,19 @@ fn is_locked(node: &Node) -> bool {
 }
 
 fn run_tutorial(is_docker: bool) {
-    let Some(engine) = Engine::for_test() else { return };
-    if engine.image().is_none() {
-        return;
-    }
+    let engine = Engine::for_test();
+    engine.image();
     let named = engine.call("POST", "/images/box:1/tag?repo=busybox&tag=1.37", "").unwrap();
     assert_eq!(named.status, 201, "{named:?}");
-    let Some(hosts) = Hosts::for_test(3) else { return };
+    let hosts = Hosts::for_test(3);
     let socket = format!("unix://{}", engine.socket().display());
     let environment = [("COFFERD_RUNNER", "docker"), ("COFFERD_DOCKER_HOST", &socket)];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let node = |at| {
-        let node = Node::for_test()?.on_host(&hosts, at);
-        Some(node.with_environment(environment.clone().into()))
+        let node = Node::for_test().on_host(&hosts, at);
+        node.with_environment(environment.clone().into())
     };
-    let Some(nodes) = (0..3).map(node).collect::<Option<Vec<Node>>>() else { return };
+    let nodes: Vec<Node> = (0..3).map(node).collect();
     let mut daemons: Vec<Option<Daemon<'_>>> =
         nodes.iter().map(|node| Some(node.start())).collect();
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/services.md")).unwrap();
@@ -213,11 +211,13 @@ fn run_tutorial(is_docker: bool) {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn tutorial_works_with_coffer() {
     run_tutorial(false);
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn tutorial_works_with_the_docker_cli() {
     run_tutorial(true);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use coffer_tests::engine::{Engine, docker};
 use coffer_tests::packages::{conda, debian};
 use coffer_tests::wait::WAIT_TIMEOUT;
-use coffer_tests::{Node, Run, binaries, cluster, skipped, wait_until};
+use coffer_tests::{Node, Run, binaries, cluster, needs, wait_until};
 use rustix::process::Signal;
 
 /// The Debian packages for Compose and its Python dependencies.
@@ -53,18 +53,14 @@ fn documented() -> (String, String) {
     (file.replace("image: nginx:1.27", image), lines.to_owned())
 }
 
-/// Returns the shell command for Debian's Compose 1.29. Reports a skip and returns `None` if it is
-/// unavailable.
-fn old_compose() -> Option<String> {
-    coffer_tests::programs::require(&["/usr/bin/python3"])?;
-    let Some(root) = debian("compose", &PACKAGES) else {
-        skipped("needs Debian's docker-compose, which is not installed and cannot be downloaded");
-        return None;
-    };
+/// Returns the shell command for Debian's Compose 1.29.
+fn old_compose() -> String {
+    needs::programs(&["/usr/bin/python3"]);
+    let root = debian("compose", &PACKAGES);
     let root = root.display();
-    Some(format!(
+    format!(
         "PYTHONPATH={root}/usr/lib/python3/dist-packages /usr/bin/python3 {root}/usr/bin/docker-compose"
-    ))
+    )
 }
 
 /// Returns the shell commands that let an engine find a node's volume driver.
@@ -74,8 +70,9 @@ pub(super) fn link_driver(node: &Node) -> String {
 }
 
 /// Returns a node that serves volumes to this engine.
-pub(crate) fn node_beside(engine: &Engine) -> Option<Node> {
-    let node = engine.image().and_then(|_| Node::for_test())?;
+pub(crate) fn node_beside(engine: &Engine) -> Node {
+    engine.image();
+    let node = Node::for_test();
     let plugins = node.scratch().path("plugins");
     engine.inside(&link_driver(&node));
     let environment = [
@@ -84,7 +81,7 @@ pub(crate) fn node_beside(engine: &Engine) -> Option<Node> {
         ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-    Some(node.with_environment(environment))
+    node.with_environment(environment)
 }
 
 /// Runs a script in the node's `shop` directory, using the given Compose and Docker socket.
@@ -97,7 +94,7 @@ fn run_script(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
     let (mut shell, folder) = (Command::new("timeout"), node.scratch().path("shop"));
     shell.arg(WAIT_TIMEOUT.as_secs().to_string());
     shell.args(["sh", "-ec", &format!("{own}{lines}")]).current_dir(&folder);
-    let (docker, coffer) = (docker().expect("an engine runs"), binaries::coffer());
+    let (docker, coffer) = (docker(), binaries::coffer());
     let programs = [docker.get_program().as_ref(), coffer.as_path()];
     let programs = programs.map(|one| one.parent().unwrap().display().to_string());
     shell
@@ -109,10 +106,11 @@ fn run_script(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
-    let Some(compose) = old_compose() else { return };
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let compose = old_compose();
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
     let (folder, (file, lines)) = (node.scratch().path("shop"), documented());
@@ -161,9 +159,11 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn container_keeps_its_volume_across_promotion_and_demotion() {
-    let Some(engine) = Engine::for_test() else { return };
-    let (Some(node), Some([manager])) = (node_beside(&engine), cluster::nodes()) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
+    let [manager] = cluster::nodes();
     let node = node.with_address();
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
@@ -204,20 +204,19 @@ volumes:
 "#;
 
 #[test]
+#[ignore = "needs Compose 2: run .ci/interop docker"]
 fn compose_v1_and_v2_work_through_coffers_socket() {
-    let Some(old) = old_compose() else { return };
-    let Some(engine) = Engine::with_networks() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let old = old_compose();
+    let engine = Engine::with_networks();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
     node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_ok();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
     round(&node, &old);
-    match conda("compose-2", "docker-compose=2.40.1") {
-        Some(new) => round(&node, new.join("bin/docker-compose").to_str().unwrap()),
-        None => skipped("Compose v2 needs micromamba and conda-forge; 1.29 was tested"),
-    }
+    let new = conda("docker-compose", "2.40.1").join("bin/docker-compose");
+    round(&node, new.to_str().unwrap());
     daemon.stop();
 }
 

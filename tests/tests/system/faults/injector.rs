@@ -131,7 +131,7 @@ fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) ->
             }
             "5% of packets are lost and retransmitted".to_owned()
         }
-        12 | 13 if ring.has_clocks => {
+        12 | 13 => {
             let seconds = STEPS_SECS[rng.below(STEPS_SECS.len())];
             faketime::step(&ring.nodes[victim], seconds);
             format!("the clock of {victim} steps by {seconds} s")
@@ -143,7 +143,7 @@ fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) ->
 /// Injects a disk fault on the manager that has the fault-injecting disk, and returns a description
 /// of the fault.
 fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
-    let Some((at, disk)) = ring.disk() else { return "nothing".to_owned() };
+    let (at, disk) = ring.disk();
     let what = match kind {
         12 | 14 => {
             disk.set(|faults| faults.is_full = true);

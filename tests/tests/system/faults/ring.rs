@@ -17,25 +17,20 @@ pub struct FaultyCluster<'a> {
     daemons: Vec<Mutex<Option<Daemon<'a>>>>,
     proxies: Proxies,
     /// The faulty disk, with the index of its manager.
-    disk: Option<(usize, BadDisk)>,
+    disk: (usize, BadDisk),
     /// The random number generator that decides which unflushed data survives a power loss.
     rng: Mutex<SeededRng>,
-    /// Whether the test can change the managers' clocks, which requires libfaketime.
-    pub has_clocks: bool,
 }
 
 /// Returns `COUNT` nodes, plus a guest node that will repeatedly join and leave. Each node
 /// advertises its proxy's address instead of its own.
-pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
-    let nodes: Option<Vec<Node>> = (0..=COUNT).map(|_| Node::for_test()).collect();
+pub fn nodes<const COUNT: usize>() -> Vec<Node> {
     let prepared = |node: Node| {
         let node = node.with_address().behind(&own_address()).with_log_segments_of(1 << 20);
-        match faketime::environment(&node) {
-            Some(environment) => node.with_environment(environment),
-            None => node,
-        }
+        let environment = faketime::environment(&node);
+        node.with_environment(environment)
     };
-    Some(nodes?.into_iter().map(prepared).collect())
+    (0..=COUNT).map(|_| prepared(Node::for_test())).collect()
 }
 
 impl<'a> FaultyCluster<'a> {
@@ -52,9 +47,9 @@ impl<'a> FaultyCluster<'a> {
         let (guest, nodes) = nodes.split_last().expect("there is a guest");
         let mut rng = SeededRng::new(seed);
         let bad = rng.below(nodes.len());
-        let disk = BadDisk::under(&nodes[bad]).map(|disk| (bad, disk));
-        let (rng, has_clocks) = (Mutex::new(rng), faketime::library().is_some());
-        let ring = Self { nodes, guest, daemons, proxies, disk, rng, has_clocks };
+        let disk = (bad, BadDisk::under(&nodes[bad]));
+        let rng = Mutex::new(rng);
+        let ring = Self { nodes, guest, daemons, proxies, disk, rng };
         for (at, node) in nodes.iter().enumerate() {
             ring.start(at);
             if at == 0 {
@@ -80,12 +75,12 @@ impl<'a> FaultyCluster<'a> {
     }
 
     /// Returns the faulty disk and the index of its manager.
-    pub fn disk(&self) -> Option<(usize, &BadDisk)> {
-        self.disk.as_ref().map(|(at, disk)| (*at, disk))
+    pub fn disk(&self) -> (usize, &BadDisk) {
+        (self.disk.0, &self.disk.1)
     }
 
     fn disk_of(&self, at: usize) -> Option<&BadDisk> {
-        self.disk().filter(|(own, _)| *own == at).map(|(_, disk)| disk)
+        (self.disk.0 == at).then_some(&self.disk.1)
     }
 
     fn node(&self, at: usize) -> &'a Node {

@@ -98,11 +98,11 @@ impl Drop for SupervisedCluster<'_> {
 
 /// Creates a directory that every task can see and write to.
 fn open_folder() -> PathBuf {
-    let built = coffer_tests::binaries::folder();
+    let built = coffer_tests::binaries::target_dir();
     // Tasks have private temporary directories, so they cannot see a build directory that is inside
     // one of the host's.
     let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
-    let parent = if is_hidden { Path::new("/var/cache") } else { built };
+    let parent = if is_hidden { Path::new("/var/cache") } else { &built };
     let folder = parent.join(coffer_tests::scratch::random_name());
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
@@ -141,17 +141,16 @@ fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn tasks_never_read_stale_torn_or_foreign_secrets() {
-    let Some(hosts) = Hosts::for_test(3) else { return };
+    let hosts = Hosts::for_test(3);
     let folder = open_folder();
     let log = folder.join("log");
-    let Some(reader) = reader::command(log.to_str()) else { return };
-    let nodes: Option<Vec<_>> =
-        (0..3).map(|at| Some(Node::for_test()?.on_host(&hosts, at))).collect();
-    let Some(nodes) = nodes else { return };
+    let reader = reader::command(log.to_str());
+    let nodes: Vec<Node> = (0..3).map(|at| Node::for_test().on_host(&hosts, at)).collect();
     let (length, seed) = (super::length(SHORT), SeededRng::seed());
     println!(
-        "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
+        "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --ignored --nocapture"
     );
     let (mut supervised, mut rng) = (form(&hosts, &nodes), SeededRng::new(seed));
     let first = &nodes[0];

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use coffer_tests::cluster::{add_worker, nodes};
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::http2::{PREFACE, flood_with_data, frame};
-use coffer_tests::node::is_root;
 use coffer_tests::stranger::raise_descriptor_limit;
-use coffer_tests::{Node, Operator, Wire, skipped, wait_for, wait_until};
+use coffer_tests::{Node, Operator, Wire, needs, wait_for, wait_until};
 
 use super::{assert_still_serving, kib};
 
@@ -41,7 +40,7 @@ fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn invalid_http2_closes_the_connection() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let mut rng = SeededRng::new(SeededRng::seed());
     let settings = frame(4, 0, 0, &[]);
@@ -77,8 +76,9 @@ fn invalid_http2_closes_the_connection() {
 /// Sends endless headers, and calls that are reset as soon as they are opened.
 // Covers cases 51, 52 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn frame_floods_on_the_socket_use_little_memory() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmHWM");
     let settings = frame(4, 0, 0, &[]);
@@ -114,8 +114,9 @@ fn frame_floods_on_the_socket_use_little_memory() {
 
 // Covers cases 22, 50, 52 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn idle_connections_are_evicted_for_active_clients() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmRSS");
     raise_descriptor_limit(4_096);
@@ -156,8 +157,9 @@ fn idle_connections_are_evicted_for_active_clients() {
 
 /// On an overloaded host, a client may not be scheduled for seconds after it connects.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn local_client_may_stall_before_its_first_request() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let mut connection = UnixStream::connect(node.socket()).unwrap();
     connection.set_read_timeout(Some(Duration::from_secs(8))).unwrap();
@@ -171,11 +173,10 @@ fn local_client_may_stall_before_its_first_request() {
 /// messages that never finish.
 // Covers cases 50, 52 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
-    if !is_root() {
-        return skipped("needs root to act as another user");
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     raise_descriptor_limit(4_096);
     let daemon = node.start_cluster();
     let operator = Operator::of(&node);
@@ -219,7 +220,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
 
 #[test]
 fn ping_reports_the_node_state_without_an_api_call() {
-    let Some([manager, worker]) = nodes() else { return };
+    let [manager, worker] = nodes();
     let (daemon, _worker) = (manager.start(), worker.start());
     assert_eq!(ping(&manager), "inactive");
     manager.coffer(&["swarm", "init", "--autolock"]).succeeded();

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
 use coffer_tests::wait::WAIT_TIMEOUT;
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 
 use super::{assert_still_serving, kib};
 
@@ -29,11 +29,10 @@ fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn disconnected_client_frees_its_connection_slot() {
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let open = || std::fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
     let before = open();
@@ -57,7 +56,7 @@ fn disconnected_client_frees_its_connection_slot() {
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn malformed_http1_requests_get_clear_errors() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmHWM");
     let create = "/v1.51/secrets/create";

@@ -21,8 +21,9 @@ fn size(name: &str, small: usize) -> usize {
 
 // Covers case 54 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn many_watchers_are_notified_in_bounded_time_and_memory() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let count = size("COFFER_TEST_WATCHERS", 1_500);
     let before = kib(&daemon, "VmRSS");
@@ -40,6 +41,7 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
     }
     let (taken, elapsed) = (kib(&daemon, "VmRSS").saturating_sub(before), start.elapsed());
     println!("{count} watchers: {taken} KiB, notified in {elapsed:?}");
+    assert!(elapsed < Duration::from_secs(20), "notified in {elapsed:?}");
     let allowed = WATCHER_KIB_MAX * u64::try_from(count).unwrap();
     assert!(taken < allowed, "{taken} KiB for {count} watchers");
     drop(watchers);
@@ -50,8 +52,9 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
 
 // Covers case 54 in docs/attacks.md.
 #[test]
-fn thousands_of_rotations_keep_versions_and_memory_bounded() {
-    let Some(node) = Node::for_test() else { return };
+#[ignore = "slow: run .ci/run"]
+fn thousands_of_rotations_keep_only_the_newest_versions() {
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"value");
     let wire = Wire::of(&node);
@@ -73,8 +76,8 @@ fn thousands_of_rotations_keep_versions_and_memory_bounded() {
     let kept = node.coffer(&["secret", "versions", "-q", "db"]).assert_ok();
     let expected = usize::try_from(VERSIONS_KEPT_DEFAULT).unwrap();
     assert_eq!(kept.lines().count(), expected, "{kept}");
-    // Log entries and their values stay in memory until the next snapshot. Apart from those and the
-    // retained versions, nothing may grow.
+    // Log entries and their values stay in memory until the next snapshot. This bound has to allow
+    // for them, so it catches only a leak that is several times the size of the values.
     assert!(grown < 64 << 10, "{grown} KiB");
     daemon.stop();
 }
@@ -88,7 +91,7 @@ const SECRET_KIB_MAX: u64 = 2;
 // Covers case 54 in docs/attacks.md.
 #[test]
 fn cost_per_secret_stays_constant_as_the_store_grows() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let secrets = size("COFFER_TEST_SECRETS", 20_000);
@@ -106,14 +109,15 @@ fn cost_per_secret_stays_constant_as_the_store_grows() {
     let before = kib(&daemon, "VmRSS");
     let times: Vec<Duration> = (0..secrets / BATCH).map(|batch| create(batch * BATCH)).collect();
     let taken = kib(&daemon, "VmRSS").saturating_sub(before);
-    let (few, many) = times.split_at(times.len() / 2);
+    let few = &times[..5];
+    let many = &times[times.len() - 5..];
     let usual = |times: &[Duration]| {
         let mut times = times.to_vec();
         times.sort_unstable();
         times[times.len() / 2]
     };
     println!("{secrets} secrets: {taken} KiB; batches: {:?}, then {:?}", usual(few), usual(many));
-    // Work proportional to the total number of secrets would exceed this bound.
+    // Work proportional to the total number of secrets would take seven times as long.
     assert!(usual(many) < usual(few) * 5 + Duration::from_millis(200));
     let allowed = (16 << 10) + SECRET_KIB_MAX * u64::try_from(secrets).unwrap();
     assert!(taken < allowed, "{taken} KiB");

@@ -17,8 +17,8 @@ fn new_value(spec: &[u8]) -> Vec<u8> {
 
 // Covers case 52 in docs/attacks.md.
 #[test]
-fn invalid_utf8_is_rejected_in_every_field() {
-    let Some(node) = Node::for_test() else { return };
+fn invalid_utf8_is_rejected_in_common_fields() {
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let label = |key: &[u8], value: &[u8]| field(2, &[field(1, key), field(2, value)].concat());
@@ -57,8 +57,9 @@ fn invalid_utf8_is_rejected_in_every_field() {
 /// Nests as many groups as fit in one request, inside an unknown field.
 // Covers case 52 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn deeply_nested_messages_are_rejected_by_every_call() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let start = varint(1000 << 3 | 3);
@@ -93,7 +94,7 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn million_tiny_fields_use_bounded_memory() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let before = kib(&daemon, "VmHWM");
@@ -131,7 +132,7 @@ fn million_tiny_fields_use_bounded_memory() {
 // Covers case 52 in docs/attacks.md.
 #[test]
 fn oversized_message_is_rejected_without_buffering() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let before = kib(&daemon, "VmHWM");

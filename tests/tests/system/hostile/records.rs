@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use coffer_tests::wire::{field, varint};
-use coffer_tests::{Node, Wire, wait_until};
+use coffer_tests::{Node, Wire, needs, wait_until};
 use serde_json::Value;
 use tonic::Code;
 
@@ -30,7 +30,7 @@ fn initial_records(node: &Node) -> Vec<(String, String)> {
 // Covers case 58 in docs/attacks.md.
 #[test]
 fn rejected_and_undecodable_calls_are_audited() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = initial_records(&node).len();
     let wire = Wire::of(&node);
@@ -65,11 +65,10 @@ fn rejected_and_undecodable_calls_are_audited() {
 
 // Covers case 8 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn user_without_socket_access_leaves_no_audit_record() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to act as another user");
-    }
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = initial_records(&node);
     let (coffer, _) = coffer_tests::binaries::installed(node.scratch());

@@ -169,8 +169,9 @@ fn replace_ca(node: &Node, ca: &Ca) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
-    let Some([first, second]) = cluster::nodes() else { return };
+    let [first, second] = cluster::nodes();
     let (ca, runtime) = (Ca::new(), Runtime::new().unwrap());
     let own_ip = |params: &mut CertificateParams, ip| {
         params.subject_alt_names = vec![SanType::IpAddress(ip)];

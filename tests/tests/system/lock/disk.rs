@@ -43,8 +43,9 @@ fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
 
 // Covers case 35 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn locked_disk_holds_no_plaintext_key() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("s", b"value");
     let before = KeyFiles::of(&node);
@@ -89,8 +90,9 @@ fn locked_disk_holds_no_plaintext_key() {
 /// key.
 // Covers case 35 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn crash_while_locking_the_disk_loses_nothing() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let mut daemon = node.start_cluster();
     node.secret("s", b"value");
     let (mut was_locked, mut key) = (0, None);

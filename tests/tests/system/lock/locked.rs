@@ -2,8 +2,7 @@
 
 use std::thread;
 
-use coffer_tests::node::is_root;
-use coffer_tests::{Node, Operator, skipped, wait_until};
+use coffer_tests::{Node, Operator, needs, wait_until};
 
 use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, unlock};
 
@@ -12,8 +11,10 @@ const OTHER: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
 // Covers case 35 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn restarted_manager_serves_nothing_until_unlocked() {
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("kept-before", b"value");
     let key = lock(&node);
@@ -53,20 +54,16 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     let wrong = "swarm could not be unlocked: invalid key provided";
     try_unlock(&node, OTHER).refused_by_daemon(wrong);
     assert!(is_locked(&node));
-    if is_root() {
-        let operator = Operator::of(&node);
-        let tries = || operator.coffer_reading(&["swarm", "unlock"], OTHER.as_bytes()).stderr;
-        wait_until("concurrent attempts by a non-root user are throttled", || {
-            let all = thread::scope(|scope| {
-                let trying = [(); 3].map(|()| scope.spawn(tries));
-                trying.map(|one| one.join().expect("the thread does not panic")).concat()
-            });
-            assert!(all.contains(wrong), "{all}");
-            all.contains("was tried a moment ago")
+    let operator = Operator::of(&node);
+    let tries = || operator.coffer_reading(&["swarm", "unlock"], OTHER.as_bytes()).stderr;
+    wait_until("concurrent attempts by a non-root user are throttled", || {
+        let all = thread::scope(|scope| {
+            let trying = [(); 3].map(|()| scope.spawn(tries));
+            trying.map(|one| one.join().expect("the thread does not panic")).concat()
         });
-    } else {
-        skipped("needs root to test throttling as another user");
-    }
+        assert!(all.contains(wrong), "{all}");
+        all.contains("was tried a moment ago")
+    });
     // Root is never throttled.
     assert_eq!(node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok(), "");
     let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
@@ -74,21 +71,17 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     try_unlock(&node, &key).refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
-    // Expect three wrong keys, the correct key, and (as root) at least one attempt by another user.
-    let least = 4 + usize::from(is_root());
-    assert!(tried.count() >= least, "attempts made while locked should be audited too: {audit}");
+    // Expect three wrong keys, the correct key, and at least one attempt by another user.
+    assert!(tried.count() >= 5, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
     daemon.stop();
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn correct_key_is_accepted_right_after_a_wrong_one() {
-    let Some(node) = Node::for_test() else { return };
-    if !is_root() {
-        return skipped(
-            "needs root to act as another user: the daemon's own user is never throttled",
-        );
-    }
+    needs::root();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let key = lock(&node);
     daemon.stop();
@@ -104,7 +97,7 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
 // Covers case 35 in docs/attacks.md.
 #[test]
 fn a_locked_manager_can_leave_by_force() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
     key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
@@ -122,7 +115,7 @@ fn a_locked_manager_can_leave_by_force() {
 
 #[test]
 fn cluster_created_with_autolock_unlocks_after_a_crash() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     let key = key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
     node.secret("s", b"value");
@@ -137,7 +130,7 @@ fn cluster_created_with_autolock_unlocks_after_a_crash() {
 // Covers case 34 in docs/attacks.md.
 #[test]
 fn rotated_unlock_key_replaces_the_old_one() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.coffer(&["swarm", "unlock-key"]).refused("no unlock key is set");
     node.coffer(&["swarm", "unlock-key", "--rotate"])
@@ -166,7 +159,7 @@ fn rotated_unlock_key_replaces_the_old_one() {
 
 #[test]
 fn rejected_swarm_update_changes_nothing() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let key = lock(&node);
     let unlock_key = || node.coffer(&["swarm", "unlock-key", "-q"]).word();

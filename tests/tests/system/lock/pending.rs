@@ -27,7 +27,7 @@ fn settled_version(node: &Node) -> Option<u32> {
 
 #[test]
 fn disks_stay_unlocked_until_the_key_is_printed() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let [one, two] = &nodes;
     let stderr = run_unread(one, &["swarm", "update", "--autolock=true"]);
@@ -46,7 +46,7 @@ fn disks_stay_unlocked_until_the_key_is_printed() {
 
 #[test]
 fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let key = lock(&node);
     let rotate = docker_update(&node, "&rotateManagerUnlockKey=true");
@@ -74,7 +74,7 @@ fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
 
 #[test]
 fn unlock_key_activates_once_a_docker_client_receives_it() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     assert!(docker(&node, &docker_update(&node, ""), ON).contains(" 200 "));
     assert!(docker(&node, "GET /swarm", "").contains(r#""AutoLockManagers":true"#));
@@ -99,7 +99,7 @@ fn unlock_key_activates_once_a_docker_client_receives_it() {
 
 #[test]
 fn status_warns_until_the_unlock_key_is_printed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start();
     run_unread(&node, &["swarm", "init", "--autolock"]);
     assert!(is_pending(&node));

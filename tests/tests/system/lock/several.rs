@@ -50,13 +50,13 @@ fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     daemon
 }
 
-fn nodes(count: usize) -> Option<Vec<Node>> {
+fn nodes(count: usize) -> Vec<Node> {
     (0..count).map(|_| Node::for_test()).collect()
 }
 
 #[test]
 fn autolock_and_key_rotation_apply_to_every_manager() {
-    let Some(nodes) = nodes(4) else { return };
+    let nodes = nodes(4);
     let [one, two, three, late] = nodes.as_slice() else { unreachable!("there are four nodes") };
     let first = one.start_cluster();
     let second = join(one, two);
@@ -101,8 +101,9 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn unlock_key_is_shown_without_quorum() {
-    let Some([one, two]) = cluster::nodes::<2>() else { return };
+    let [one, two] = cluster::nodes::<2>();
     let (_first, address) = (one.start_cluster(), free_address());
     let second = join_at(&one, &two, &address);
     wait_until("both managers are voters", || cluster::voters(&one) == 2);
@@ -122,8 +123,9 @@ fn unlock_key_is_shown_without_quorum() {
 
 /// A manager rotates its TLS key when its disk is first locked.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn join_survives_the_managers_tls_key_rotation() {
-    let Some([one, two]) = cluster::nodes::<2>() else { return };
+    let [one, two] = cluster::nodes::<2>();
     let _daemons = [one.start_cluster(), two.start()];
     let address = one.address().expect("the node has an address").to_owned();
     let mut update = one.coffer_command(&["swarm", "update", "--autolock=true"]);
@@ -147,8 +149,9 @@ fn join_survives_the_managers_tls_key_rotation() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn a_manager_is_unlocked_without_waiting_for_the_others() {
-    let Some(nodes) = nodes(3) else { return };
+    let nodes = nodes(3);
     let [one, two, three] = nodes.as_slice() else { unreachable!("there are three nodes") };
     let daemons = [one.start_cluster(), join(one, two), join(one, three)];
     one.secret("s", b"value");
@@ -171,8 +174,9 @@ fn a_manager_is_unlocked_without_waiting_for_the_others() {
 
 /// The other managers are permanently lost, and the survivor's disk is locked.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn locked_manager_forces_new_cluster_with_its_unlock_key() {
-    let Some(nodes) = nodes(2) else { return };
+    let nodes = nodes(2);
     let [one, two] = nodes.as_slice() else { unreachable!("there are two nodes") };
     let daemons = [one.start_cluster(), join(one, two)];
     one.secret("s", b"value");

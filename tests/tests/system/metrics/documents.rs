@@ -47,7 +47,7 @@ fn queries(value: &Value, found: &mut Vec<String>) {
 
 #[test]
 fn documented_metrics_match_served_metrics() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).assert_ok();
     let page = http_get(&addr, "/metrics").body;

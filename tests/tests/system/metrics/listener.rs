@@ -11,7 +11,7 @@ use crate::metrics::start;
 
 #[test]
 fn non_loopback_metrics_address_is_rejected() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     for addr in ["0.0.0.0:0", "[::]:0", "192.0.2.1:9238"] {
         let mut command = node.cofferd();
         command.args(["--metrics-addr", addr]);
@@ -23,7 +23,7 @@ fn non_loopback_metrics_address_is_rejected() {
 
 #[test]
 fn metrics_address_in_use_is_reported() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap().to_string();
     let mut command = node.cofferd();
@@ -35,7 +35,7 @@ fn metrics_address_in_use_is_reported() {
 
 #[test]
 fn malformed_or_idle_clients_do_not_block_others() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, addr) = start(&node);
     for (request, expected) in [
         (b"POST /metrics HTTP/1.1\r\n\r\n".to_vec(), "HTTP/1.1 405 "),

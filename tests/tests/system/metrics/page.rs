@@ -21,8 +21,9 @@ pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn leader_reports_each_managers_progress() {
-    let Some([first, second]) = nodes::<2>() else { return };
+    let [first, second] = nodes::<2>();
     let (one, addr) = start(&first);
     first.coffer(&["swarm", "init"]).assert_ok();
     let other = second.start();
@@ -84,7 +85,7 @@ fn leader_reports_each_managers_progress() {
 /// Object names, labels and values must never appear in metrics.
 #[test]
 fn metrics_contain_no_object_names_or_values() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).assert_ok();
     let canary = "zk8q7canary";

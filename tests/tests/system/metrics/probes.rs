@@ -15,7 +15,7 @@ fn answer(status: u16, body: &str) -> HttpResponse {
 
 #[test]
 fn node_is_live_immediately_and_ready_once_serving() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, addr) = start(&node);
     assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
     let unready = http_get(&addr, "/readyz");
@@ -41,8 +41,9 @@ fn node_is_live_immediately_and_ready_once_serving() {
 
 /// A single manager has no peer to confirm its leadership.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn single_manager_stays_healthy_and_reports_a_leader() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).assert_ok();
     holds_for("the manager is healthy", Duration::from_secs(4), || {
@@ -56,8 +57,9 @@ fn single_manager_stays_healthy_and_reports_a_leader() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_without_quorum_is_live_but_not_ready() {
-    let Some([first, second]) = nodes::<2>() else { return };
+    let [first, second] = nodes::<2>();
     let (_one, addr) = start(&first);
     first.coffer(&["swarm", "init"]).assert_ok();
     let other = second.start();
@@ -79,8 +81,9 @@ fn manager_without_quorum_is_live_but_not_ready() {
 
 /// The leader keeps sending heartbeats to the follower, and at first keeps the worker's session.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn no_node_is_healthy_without_a_majority() {
-    let Some(nodes) = nodes::<5>() else { return };
+    let nodes = nodes::<5>();
     let (daemons, addrs): (Vec<_>, Vec<_>) = nodes.iter().map(start).unzip();
     nodes[0].coffer(&["swarm", "init"]).assert_ok();
     for (node, role) in nodes[1..].iter().zip(["manager", "manager", "manager", "worker"]) {
@@ -111,7 +114,7 @@ fn no_node_is_healthy_without_a_majority() {
 
 #[test]
 fn daemon_shuts_down_cleanly_while_being_probed() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).assert_ok();
     let asking =

@@ -36,6 +36,7 @@ fn signal(daemon: &Daemon, signal: Signal) {
 
 // Covers case 44 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn acknowledged_writes_survive_power_loss() {
     let check = "acknowledged_writes_survive_power_loss";
     assert_check_finds(check, &["acknowledged-before-flush"], |planted| {
@@ -63,6 +64,7 @@ fn acknowledged_writes_survive_power_loss() {
 
 // Covers case 45 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn nothing_is_acknowledged_after_a_failed_flush() {
     let check = "nothing_is_acknowledged_after_a_failed_flush";
     assert_check_finds(check, &["flush-error-ignored"], |planted| {
@@ -86,6 +88,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
 /// The leader of three managers dies, and one survivor's disk hangs. That manager cannot persist
 /// its vote, so no candidate may win a majority.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unpersisted_vote_cannot_elect_a_leader() {
     let check = "unpersisted_vote_cannot_elect_a_leader";
     assert_check_finds(check, &["vote-sent-before-persisted"], |planted| {

@@ -23,6 +23,7 @@ struct Empty {}
 
 // Covers case 12 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn audit_names_the_manager_that_forwarded_a_call() {
     let check = "audit_names_the_manager_that_forwarded_a_call";
     assert_check_finds(check, &["forwarded-caller-trusted"], |planted| {
@@ -95,6 +96,7 @@ fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec
 
 // Covers cases 11, 13, 14 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn raft_calls_from_a_demoted_manager_are_rejected() {
     assert_check_finds(
         "raft_calls_from_a_demoted_manager_are_rejected",
@@ -111,6 +113,7 @@ fn raft_calls_from_a_demoted_manager_are_rejected() {
 
 // Covers cases 11, 13, 14 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn raft_calls_from_a_removed_manager_are_rejected() {
     assert_check_finds(
         "raft_calls_from_a_removed_manager_are_rejected",
@@ -137,6 +140,7 @@ fn raft_calls_from_a_removed_manager_are_rejected() {
 /// Kills two of three managers, and then impersonates each of them to request the survivor's vote.
 /// The candidate with the higher Raft ID asks first.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn raft_vote_survives_a_restart() {
     assert_check_finds("raft_vote_survives_a_restart", &["vote-lost-at-restart"], |planted| {
         let nodes = planted.nodes::<3>();

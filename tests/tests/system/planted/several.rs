@@ -48,6 +48,7 @@ fn rotate(node: &Node) {
 
 /// Fully partitions first the leader and then a follower, while the other managers accept a write.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn partitioned_manager_serves_no_stale_reads() {
     let check = "partitioned_manager_serves_no_stale_reads";
     let bugs = ["stale-read-by-old-leader", "stale-read-by-follower"];
@@ -105,6 +106,7 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn all_managers_have_identical_state() {
     assert_check_finds(
         "all_managers_have_identical_state",

@@ -33,6 +33,7 @@ fn current(node: &Node, name: &str) -> Result<u32, String> {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn retried_request_is_applied_once() {
     assert_check_finds("retried_request_is_applied_once", &["retry-applied-twice"], |planted| {
         let node = planted.node();
@@ -51,6 +52,7 @@ fn retried_request_is_applied_once() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn no_version_number_is_used_twice() {
     assert_check_finds("no_version_number_is_used_twice", &["version-number-reused"], |planted| {
         let node = planted.node();
@@ -67,6 +69,7 @@ fn no_version_number_is_used_twice() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn duplicate_config_name_is_rejected() {
     assert_check_finds(
         "duplicate_config_name_is_rejected",
@@ -84,6 +87,7 @@ fn duplicate_config_name_is_rejected() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn snapshot_preserves_all_objects() {
     assert_check_finds("snapshot_preserves_all_objects", &["snapshot-omits-newest"], |planted| {
         let node = planted.node().with_log_segments_of(64 << 10);
@@ -100,6 +104,7 @@ fn snapshot_preserves_all_objects() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn values_decrypt_after_key_rotation_and_restart() {
     let check = "values_decrypt_after_key_rotation_and_restart";
     assert_check_finds(check, &["epoch-lost-at-restart"], |planted| {
@@ -116,6 +121,7 @@ fn values_decrypt_after_key_rotation_and_restart() {
 /// Corrupts a byte in the middle of the acknowledged entries. The manager must not start without
 /// them.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn damaged_log_prevents_startup() {
     assert_check_finds(
         "damaged_log_prevents_startup",
@@ -150,6 +156,7 @@ fn damaged_log_prevents_startup() {
 
 /// Starts a manager on the golden state directory, which an earlier release wrote.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn values_encrypted_by_an_older_version_still_decrypt() {
     assert_check_finds(
         "values_encrypted_by_an_older_version_still_decrypt",

@@ -10,7 +10,7 @@ use coffer_core::feature::Level;
 use coffer_tests::cluster::{form, leader, nodes, status};
 use coffer_tests::messages::{NewVersion, RotateValuesRequest};
 use coffer_tests::wait::StopOnDrop;
-use coffer_tests::{Daemon, Node, Wire, wait_until};
+use coffer_tests::{Daemon, Node, Wire, needs, wait_until};
 use prost::Message;
 
 /// The time limit for a write, even while managers are restarting.
@@ -109,11 +109,10 @@ fn make_leader(places: &[ManagerSlot<'_>; 3], wanted: usize, program: [fn(&Node)
 
 // Covers case 49 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
-    if !super::has_bugs() {
-        return;
-    }
-    let Some(nodes) = nodes::<3>() else { return };
+    needs::planted_bugs();
+    let nodes = nodes::<3>();
     let mut daemons = form(&nodes).into_iter();
     let places = nodes.each_ref().map(|node| ManagerSlot {
         node,

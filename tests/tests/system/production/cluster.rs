@@ -162,7 +162,7 @@ impl Drop for Cluster<'_> {
         }
         (0..NODES).for_each(|at| self.remove_container(at));
         let name = format!("coffer-production-{}", coffer_tests::scratch::random_name());
-        let folder = std::env::temp_dir().join(name);
+        let folder = coffer_tests::scratch::failures_dir().join(name);
         for (at, node) in self.nodes.iter().enumerate() {
             let own = folder.join(at.to_string());
             fs::create_dir_all(&own).ok();

@@ -45,7 +45,7 @@ impl Cluster<'_> {
         let folder = old.scratch().path("backups");
         let names = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().file_name());
         let last = folder.join(names.max().unwrap());
-        let new = &Node::for_test().unwrap().with_address();
+        let new = &Node::for_test().with_address();
         let (daemon, key) = (new.start(), new.scratch().file("key.txt", IDENTITY.as_bytes()));
         run(new, &format!("backup restore -i {} {}", key.display(), last.display()));
         for (line, expected) in INVENTORY.iter().zip(expected) {

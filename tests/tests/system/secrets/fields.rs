@@ -3,10 +3,10 @@
 use std::thread;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::trace::{Trace, may_read_memory_of, random_text};
-use coffer_tests::{Node, Run, cluster, wait_until};
+use coffer_tests::trace::{Trace, random_text};
+use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::end_to_end::credentials::{read_credential, request_credential};
 
 const DB: &str = r#"{"user": "shop", "password": "one", "port": 5432.0, "empty": ""}"#;
 /// A script that keeps printing the password.
@@ -22,8 +22,9 @@ fn assert_fails(run: Run, text: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn fields_are_changed_and_read_separately() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let ok = |line: &str, input: &str| coffer(&node, line, input).word();
     ok("secret create --json db -", &format!("{DB}\n"));
@@ -64,7 +65,7 @@ fn fields_are_changed_and_read_separately() {
 
 #[test]
 fn concurrent_field_changes_are_all_kept() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     coffer(&nodes[0], "secret create --json db -", "{}").assert_ok();
     thread::scope(|scope| {
@@ -77,8 +78,9 @@ fn concurrent_field_changes_are_all_kept() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn granted_field_follows_changes_and_cannot_be_removed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let ok = |line: &str, input| coffer(&node, line, input).word();
     ok("secret create --json db -", DB);
@@ -103,10 +105,10 @@ fn granted_field_follows_changes_and_cannot_be_removed() {
 
 // Covers case 5 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn worker_receives_only_the_granted_field() {
-    let Some([manager, worker]) = credentials::node().and_then(|_| cluster::nodes()) else {
-        return;
-    };
+    needs::root();
+    let [manager, worker] = cluster::nodes();
     let daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     let [granted, other] = [(); 2].map(|()| random_text() + &random_text());
@@ -116,12 +118,10 @@ fn worker_receives_only_the_granted_field() {
     coffer(&manager, create, "").succeeded();
     let reads = |id| read_credential(request_credential(&worker, "shop.service", id));
     wait_until("the unit reads its field", || reads("a").as_deref() == Some(&granted));
-    if may_read_memory_of(daemons[1].pid()) {
-        let is_held = |value: &String| {
-            !Trace::of(value.as_bytes()).matches_in(daemons[1].pid()).unwrap().is_empty()
-        };
-        assert_eq!([&granted, &other].map(is_held), [true, false]);
-    }
+    let is_held = |value: &String| {
+        !Trace::of(value.as_bytes()).matches_in(daemons[1].pid()).unwrap().is_empty()
+    };
+    assert_eq!([&granted, &other].map(is_held), [true, false]);
     let update =
         "volume update shop --secret-rm db,field=a --secret-add source=db,field=b,target=a";
     coffer(&manager, update, "").succeeded();
@@ -130,9 +130,11 @@ fn worker_receives_only_the_granted_field() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn stock_engine_keeps_stack_fields_across_docker_updates() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some((image, node)) = engine.image().zip(Node::for_test()) else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
+    let node = Node::for_test();
     let node = node.listening_at(&engine.host(2377));
     let daemon = node.start_cluster();
     assert_eq!(engine.join(&engine.host(2377), &cluster::token(&node, "worker")).status, 200);

@@ -23,8 +23,10 @@ fn mark(client: &Client, verb: &str, number: u32) {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/run"]
 fn import_keeps_numbers_times_deletions_and_settings() {
-    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let bao = OpenBao::for_test();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let (source, copy) = (&bao.client, &Client::socket(&node));
     let settings = json!({"max_versions": 4, "cas_required": true, "delete_version_after": "90h", "custom_metadata": {"a": "b"}});
@@ -56,8 +58,10 @@ fn import_keeps_numbers_times_deletions_and_settings() {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/run"]
 fn repeated_import_follows_the_source_only_with_rotate() {
-    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let bao = OpenBao::for_test();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let (source, copy) = (&bao.client, &Client::socket(&node));
     source.post("secret/config", &json!({"max_versions": 20})).expect(204);
@@ -82,8 +86,10 @@ fn repeated_import_follows_the_source_only_with_rotate() {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/run"]
 fn import_spares_running_programs_and_unrelated_history() {
-    let Some((bao, node)) = OpenBao::for_test().zip(Node::for_test()) else { return };
+    let bao = OpenBao::for_test();
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     let (source, copy) = (&bao.client, &Client::socket(&node));
     source.post("secret/config", &json!({"cas_required": true})).expect(204);

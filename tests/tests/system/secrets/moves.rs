@@ -1,13 +1,13 @@
 //! Tests for renaming and copying secrets.
 
-use coffer_tests::{cluster, wait_until};
+use coffer_tests::{cluster, needs, wait_until};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes, words};
-use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::end_to_end::credentials::{read_credential, request_credential};
 
 #[test]
 fn grants_follow_a_rename_without_a_restart() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let node = &nodes[1 - cluster::leader(&[&nodes[0], &nodes[1]])];
     node.secret("db", b"one");
@@ -36,8 +36,9 @@ fn grants_follow_a_rename_without_a_restart() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn move_and_copy_first_show_who_gains_access() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names prod/*");
     as_root(&node, "access invite -q ann --role reader --names prod/a/*");
@@ -69,10 +70,10 @@ fn move_and_copy_first_show_who_gains_access() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unit_on_a_worker_keeps_its_credential_name() {
-    let Some([manager, worker]) = credentials::node().and_then(|_| cluster::nodes()) else {
-        return;
-    };
+    needs::root();
+    let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     manager.secret("db", b"one");

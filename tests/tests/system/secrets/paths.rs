@@ -5,9 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::{Node, Run, cluster, vault_api, wait_until};
+use coffer_tests::{Node, Run, cluster, needs, vault_api, wait_until};
 
-use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::end_to_end::credentials::{read_credential, request_credential};
 
 /// A path with every special character.
 const ODD: &str = "Prod/a@b/\u{e4} cn=x,dc:y+~@example.com";
@@ -32,7 +32,7 @@ fn assert_fails(run: &Run, text: &str) {
 
 #[test]
 fn prefixes_and_rights_select_subtrees() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     create(&node, &["a-1", "a-2/x", "a-3", "p/s", "p/s/db", "p/s/x/y", "p/st/db", "P/s/db"]);
     let ok = |line: &str| coffer(&node, line, "x").word();
@@ -63,7 +63,7 @@ fn prefixes_and_rights_select_subtrees() {
 
 #[test]
 fn docker_api_creates_and_lists_plain_names_only() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     create(&node, &["plain", "prod/db"]);
     let send = |method: &str, body: &str| {
@@ -86,7 +86,7 @@ fn docker_api_creates_and_lists_plain_names_only() {
 
 #[test]
 fn special_characters_work_in_commands_and_policies() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     let ok = |line: &str, input: &str| coffer(&node, line, input).word();
     for class in ["secret", "config"] {
@@ -120,7 +120,7 @@ fn special_characters_work_in_commands_and_policies() {
 // Covers case 1 in docs/attacks.md.
 #[test]
 fn exec_prefix_sets_only_safe_and_distinct_variables() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     create(
         &node,
@@ -159,10 +159,10 @@ fn exec_prefix_sets_only_safe_and_distinct_variables() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn longest_path_reaches_a_unit_on_a_worker() {
-    let Some([manager, worker]) = credentials::node().and_then(|_| cluster::nodes()) else {
-        return;
-    };
+    needs::root();
+    let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     let path = "A/".repeat(511) + "db";
@@ -173,9 +173,11 @@ fn longest_path_reaches_a_unit_on_a_worker() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn stack_delivers_paths_to_a_stock_engine() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some((image, node)) = engine.image().zip(Node::for_test()) else { return };
+    let engine = Engine::for_test();
+    let image = engine.image();
+    let node = Node::for_test();
     let node = node.listening_at(&engine.host(2377));
     let daemon = node.start_cluster();
     assert_eq!(engine.join(&engine.host(2377), &cluster::token(&node, "worker")).status, 200);
@@ -193,7 +195,7 @@ fn stack_delivers_paths_to_a_stock_engine() {
 /// The task and its values are each about half of the largest message that a worker accepts.
 #[test]
 fn worker_receives_a_task_with_many_long_paths() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     let (long, file) = (vec!["a".repeat(255); 4].join("/"), manager.scratch().path("env"));

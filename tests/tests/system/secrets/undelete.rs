@@ -16,7 +16,7 @@ fn wait_for_record(node: &Node, name: &str, expected: &str) {
 
 #[test]
 fn deleted_secret_survives_key_rotation_and_restart() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let id = node.secret("db", b"one");
     node.coffer_reading(&words("secret rotate db -"), b"two").succeeded();
@@ -39,7 +39,7 @@ fn deleted_secret_survives_key_rotation_and_restart() {
 
 #[test]
 fn reused_name_is_undeleted_and_purged_through_a_follower() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let node = &nodes[1 - cluster::leader(&[&nodes[0], &nodes[1]])];
     let [first, ..] = [b"1", b"2", b"3"].map(|value| {
@@ -63,7 +63,7 @@ fn reused_name_is_undeleted_and_purged_through_a_follower() {
 
 #[test]
 fn prefix_undeletes_several_batches_and_reports_taken_names() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let folder = node.scratch().path("values");
     fs::create_dir(&folder).unwrap();
@@ -82,7 +82,7 @@ fn prefix_undeletes_several_batches_and_reports_taken_names() {
 
 #[test]
 fn expired_secret_is_purged_and_audited() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("prod/Shop/db", b"one");
     node.coffer_reading(&words("config create motd -"), b"hello").succeeded();
@@ -101,8 +101,9 @@ fn expired_secret_is_purged_and_audited() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn team_cannot_see_or_evict_other_deleted_secrets() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let mut command = node.cofferd();
     command.args(["--memory-budget", "400000"]);
     let daemon = Daemon::start(&node, command);

@@ -140,8 +140,9 @@ fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &At
 
 // Covers cases 50, 51, 52 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn rotations_and_elections_continue_under_attack() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     raise_descriptor_limit(8_000);
     let nodes = nodes.map(|node| node.with_log_segments_of(super::SEGMENT_BYTES));
     let daemons = form(&nodes);

@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::Instant;
 
-use coffer_tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_until};
 
 /// The number of tasks in a CI run.
 const SHORT_COUNT: usize = 20;
@@ -34,11 +34,10 @@ impl ResourceUsage {
 
 // Covers cases D39, D44 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn long_running_tasks_leak_no_memory_or_descriptors() {
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some(node) = Node::for_test() else { return };
+    needs::root();
+    let node = Node::for_test();
     let count = std::env::var("COFFER_SOAK_TASKS").ok();
     let count =
         count.map_or(SHORT_COUNT, |text| text.parse().expect("COFFER_SOAK_TASKS is a number"));

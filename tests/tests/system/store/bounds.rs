@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use coffer_tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, needs, wait_until};
 use rustix::process::Signal;
 
 use super::lines;
@@ -11,7 +11,7 @@ use super::lines;
 // Covers case 54 in docs/attacks.md.
 #[test]
 fn memory_budget_rejects_writes_but_allows_reads() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let mut command = node.cofferd();
     command.args(["--memory-budget", "100000"]);
     let daemon = Daemon::start(&node, command);
@@ -42,11 +42,10 @@ fn memory_budget_rejects_writes_but_allows_reads() {
 
 // Covers case 55 in docs/attacks.md.
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn nearly_full_disk_rejects_writes_until_space_is_freed() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root to mount a small disk");
-    }
+    needs::root();
+    let node = Node::for_test();
     let state = node.state_dir();
     fs::create_dir_all(&state).unwrap();
     let mount = |args: &[&str]| Command::new("mount").args(args).status().unwrap().success();

@@ -10,7 +10,7 @@ use super::{audit, versions_of};
 // Covers case 33 in docs/attacks.md.
 #[test]
 fn data_key_rotation_survives_a_kill() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let folder = node.scratch().path("many");
     fs::create_dir(&folder).unwrap();
@@ -37,8 +37,8 @@ fn data_key_rotation_survives_a_kill() {
 
 // Covers cases 55, 57, 58 in docs/attacks.md.
 #[test]
-fn every_call_is_audited_once_without_its_value() {
-    let Some(node) = Node::for_test() else { return };
+fn creates_and_lists_are_audited_once_without_values() {
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let id = node.secret("canary-name", b"canary-value");
     node.coffer_reading(&["secret", "create", "canary-name", "-"], b"x")
@@ -68,8 +68,9 @@ fn every_call_is_audited_once_without_its_value() {
 }
 
 #[test]
-fn event_watchers_do_not_delay_shutdown() {
-    let Some(node) = Node::for_test() else { return };
+#[ignore = "slow: run .ci/run"]
+fn daemon_exits_cleanly_with_an_open_event_watcher() {
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let mut follower = node.coffer_command(&["events"]).spawn().unwrap();
     wait_until("the watch is audited", || {

@@ -26,7 +26,7 @@ fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
 
 #[test]
 fn retried_rotation_returns_its_original_version() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     let wire = Wire::of(&node);
@@ -46,7 +46,7 @@ fn retried_rotation_returns_its_original_version() {
 
 #[test]
 fn concurrent_rotations_all_succeed() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     for round in 0..4 {
@@ -69,7 +69,7 @@ fn concurrent_rotations_all_succeed() {
 
 #[test]
 fn concurrent_calls_do_not_hang_a_multithreaded_manager() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let node = node.with_environment(vec![("TOKIO_WORKER_THREADS".into(), "8".into())]);
     let daemon = node.start_cluster();
     let create_many = |client: usize| {

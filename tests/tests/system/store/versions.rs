@@ -1,12 +1,12 @@
 //! Tests secret versions, including across `kill -9`, and how running tasks see them.
 
-use coffer_tests::{Node, wait_until};
+use coffer_tests::{Node, needs, wait_until};
 
 use super::{holders_of, lines, pair, versions_of};
 
 #[test]
 fn version_lifecycle_survives_a_kill() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     let rotate = |args: &[&str], value: &[u8]| {
@@ -39,7 +39,7 @@ fn version_lifecycle_survives_a_kill() {
 
 #[test]
 fn unchanged_value_creates_no_version_unless_forced() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("a", b"one");
     node.secret("b", b"one");
@@ -57,11 +57,10 @@ fn unchanged_value_creates_no_version_unless_forced() {
 }
 
 #[test]
+#[cfg_attr(no_fuse, ignore = "needs FUSE: run 'sudo chmod 666 /dev/fuse'")]
 fn multi_secret_rotation_reaches_a_task_atomically() {
-    let Some(node) = Node::for_test() else { return };
-    if !fusefs_works() {
-        return coffer_tests::skipped("needs /dev/fuse");
-    }
+    needs::fuse();
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("user", b"u1");
     node.secret("pass", b"p1");
@@ -100,8 +99,9 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
 
 /// Uses two services, each pinned to its own version and with a task that is slow to stop.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn held_version_can_only_be_destroyed_by_force() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     for value in [&b"two"[..], b"three"] {
@@ -138,7 +138,7 @@ fn held_version_can_only_be_destroyed_by_force() {
 /// keeps its original one (with in-memory files).
 #[test]
 fn superseded_version_is_destroyable_once_reported_unused() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     let script = "echo ready; while :; do sleep 0.05; done";
@@ -161,14 +161,10 @@ fn superseded_version_is_destroyable_once_reported_unused() {
     daemon.stop();
 }
 
-fn fusefs_works() -> bool {
-    std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok()
-}
-
 // Covers case 9 in docs/attacks.md.
 #[test]
 fn batch_create_is_atomic() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     let folder = node.scratch().path("many");
     std::fs::create_dir(&folder).unwrap();
@@ -189,7 +185,7 @@ fn batch_create_is_atomic() {
 
 #[test]
 fn inspect_shows_config_values_but_not_secret_values() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("s", b"hidden");
     node.coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
@@ -202,7 +198,7 @@ fn inspect_shows_config_values_but_not_secret_values() {
 
 #[test]
 fn events_are_replayed_from_an_index() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
@@ -221,7 +217,7 @@ fn events_are_replayed_from_an_index() {
 
 #[test]
 fn events_command_warns_when_requested_history_was_discarded() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("db", b"value");
     let args = ["events", "--since", "1h", "--no-follow", "--filter", "type=secret"];

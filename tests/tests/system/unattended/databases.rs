@@ -273,10 +273,10 @@ impl Drop for Site<'_> {
 }
 
 #[test]
+#[ignore = "needs three databases: run .ci/interop databases"]
 fn no_login_fails_during_twenty_rotations_with_crashes() {
-    let Some([worker, managers @ ..]) = cluster::nodes::<4>() else { return };
-    let databases: Option<Vec<_>> = KINDS.into_iter().map(Database::for_test).collect();
-    let Some(databases) = databases else { return };
+    let [worker, managers @ ..] = cluster::nodes::<4>();
+    let databases: Vec<_> = KINDS.into_iter().map(Database::for_test).collect();
     let shared = Scratch::new();
     fs::set_permissions(shared.folder(), PermissionsExt::from_mode(0o777)).unwrap();
     let (cofferd, mut command) = (worker.cofferd(), with_clients(&databases, &shared));

@@ -22,8 +22,9 @@ fn listed(node: &Node, filter: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn expired_secret_is_listed_and_still_delivered() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("plain", b"x");
     assert!(!as_root(&node, "secret ls").contains("EXPIRES"));
@@ -52,8 +53,9 @@ fn expired_secret_is_listed_and_still_delivered() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn expiry_date_stays_with_its_value() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let node = &nodes[1 - cluster::leader(&[&nodes[0], &nodes[1]])];
     write(node, "secret create --field a --expires 2099-01-01 key", "one").succeeded();
@@ -79,7 +81,7 @@ fn expiry_date_stays_with_its_value() {
 
 #[test]
 fn expiry_survives_copy_rename_undelete_and_restart() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     write(&node, "secret create --max-age 30d key", "x").succeeded();
     let deadline = expiry(&node, "key", "ExpiresAt");
@@ -99,8 +101,9 @@ fn expiry_survives_copy_rename_undelete_and_restart() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn expiry_is_hidden_from_other_teams() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let ann = Person::new("ann").invited(&node, "--role deployer --names shop-*");
     for (name, date) in [("shop-key", "1d"), ("bank-key", "1d"), ("bank-old", "2001-01-01")] {
@@ -116,7 +119,7 @@ fn expiry_is_hidden_from_other_teams() {
 
 #[test]
 fn unchanged_value_warns_that_its_date_was_kept() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("key", b"same");
     let file = node.scratch().file("value", b"same");

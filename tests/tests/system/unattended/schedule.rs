@@ -1,9 +1,7 @@
 //! Rotation schedules and their jobs.
 
-use std::path::Path;
-
 use coffer_tests::vault_api::{self, Client};
-use coffer_tests::{Node, Run, cluster, skipped, wait_until};
+use coffer_tests::{Node, Run, cluster, needs, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes, words};
@@ -46,8 +44,9 @@ fn set_script(node: &Node, script: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn rounds_alternate_users_through_a_follower_without_leaks() {
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let daemons = cluster::form(&nodes);
     let node = &nodes[1 - cluster::leader(&nodes.each_ref())];
     schedule_with_job(node, "--rotate-users a,b --rotate-length 40");
@@ -91,8 +90,9 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn invalid_schedules_and_bypasses_change_nothing() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     for (flags, error) in [
         ("--rotate-job j", "pass --rotate-every"),
@@ -129,8 +129,9 @@ fn invalid_schedules_and_bypasses_change_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failing_hanging_and_flooding_jobs_only_cause_warnings() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     schedule_with_job(&node, "");
     let current = as_root(&node, "secret read db");
@@ -163,8 +164,9 @@ fn failing_hanging_and_flooding_jobs_only_cause_warnings() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn round_refuses_writes_until_it_is_canceled() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     schedule_with_job(&node, "");
     let vault = Client::admin(&node);
@@ -186,11 +188,11 @@ fn round_refuses_writes_until_it_is_canceled() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn failed_canary_halts_the_schedule_for_an_operator() {
-    let Some(node) = Node::for_test() else { return };
-    if !coffer_tests::node::is_root() || !Path::new("/dev/fuse").exists() {
-        return skipped("needs root and /dev/fuse");
-    }
+    needs::root();
+    needs::fuse();
+    let node = Node::for_test();
     let _daemon = node.start_cluster();
     node.secret("db", b"first");
     let create = words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
@@ -206,8 +208,9 @@ fn failed_canary_halts_the_schedule_for_an_operator() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn schedule_needs_its_authors_rights_and_hides_names() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     schedule_with_job(&node, "");
     let pat = Person::new("pat").invited(&node, "--role admin --names db");
@@ -237,8 +240,10 @@ fn schedule_needs_its_authors_rights_and_hides_names() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn restored_schedule_is_paused_until_it_is_resumed() {
-    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let old = Node::for_test();
+    let new = Node::for_test();
     let (daemon, _other) = (old.start_cluster(), new.start());
     let rounds = |node| rotation(node, "Rounds").parse::<u64>().unwrap();
     as_root(&old, "secret create db --generate --rotate-every 1s");

@@ -67,8 +67,9 @@ fn verifier(node: &Node, name: &str, flags: &str) {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn tasks_notice_when_current_and_standby_swap() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("key", b"one");
     verifier(&node, "live", "--secret-signal SIGHUP");
@@ -93,7 +94,7 @@ fn tasks_notice_when_current_and_standby_swap() {
 
 #[test]
 fn round_waits_for_a_pinned_service_without_tasks() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let daemon = node.start_cluster();
     node.ok(SCHEDULED);
     node.ok(
@@ -111,8 +112,9 @@ fn round_waits_for_a_pinned_service_without_tasks() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn round_waits_for_a_node_that_is_down() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let (daemon, lost) = (manager.start_cluster(), worker.start());
     let id = cluster::add_worker(&worker, &manager);
     manager.ok(SCHEDULED);
@@ -135,9 +137,10 @@ fn round_waits_for_a_node_that_is_down() {
 }
 
 #[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn round_waits_for_a_container_to_be_signaled() {
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = node_beside(&engine) else { return };
+    let engine = Engine::for_test();
+    let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.ok(SCHEDULED);
     node.ok(&format!("volume create shop {BOTH}"));
@@ -165,8 +168,9 @@ fn round_waits_for_a_container_to_be_signaled() {
 }
 
 #[test]
+#[ignore = "needs systemd: run .ci/run"]
 fn round_waits_for_a_unit_at_both_steps() {
-    let Some(machine) = Machine::for_test() else { return };
+    let machine = Machine::for_test();
     machine.run("apt-get install -y /media/coffer.deb && coffer swarm init");
     machine.ok(SCHEDULED);
     machine.ok(&format!("volume create shop {BOTH}"));

@@ -54,9 +54,11 @@ fn assert_fails(run: &Run, reason: &str) {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/interop unlock"]
 fn state_copied_to_another_tpm_stays_locked() {
-    let Some(tools) = UnlockTools::for_test() else { return };
-    let (Some(node), Some(copy)) = (Node::for_test(), Node::for_test()) else { return };
+    let tools = UnlockTools::for_test();
+    let node = Node::for_test();
+    let copy = Node::for_test();
     let (tpm, other) = (Device::tpm(&tools), Device::tpm(&tools));
     let daemon = tpm.start_daemon(&node);
     create_locked_cluster(&node);
@@ -80,8 +82,9 @@ fn state_copied_to_another_tpm_stays_locked() {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/interop unlock"]
 fn tpm_refuses_after_boot_changes_or_during_lockout() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     let mut tpm = Device::tpm(&tools);
     tpm.run("printf key | ./recipe encrypt >bound").succeeded();
     tpm.run("printf key | COFFER_TPM_PCRS=14 ./recipe encrypt >other").succeeded();
@@ -98,17 +101,19 @@ fn tpm_refuses_after_boot_changes_or_during_lockout() {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/run"]
 fn concurrent_commands_can_share_a_software_tpm() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     let round_trip = "printf key | ./recipe encrypt | ./recipe decrypt";
     let run = Device::tpm(&tools).run(&format!("for _ in $(seq 8); do {round_trip} & done; wait"));
     assert_eq!(run.stdout, "key".repeat(8), "{}", run.stderr);
 }
 
 #[test]
+#[ignore = "needs Tang: run .ci/interop unlock"]
 fn one_reachable_tang_server_is_necessary_and_sufficient() {
-    let Some(tools) = UnlockTools::for_test() else { return };
-    let Some(node) = Node::for_test() else { return };
+    let tools = UnlockTools::for_test();
+    let node = Node::for_test();
     let (mut first, mut second) = (Device::tang(&tools), Device::tang(&tools));
     let servers = format!("{} {}", first.setting().1, second.setting().1);
     let [before, after] = [(); 2].map(|()| {
@@ -133,8 +138,9 @@ fn one_reachable_tang_server_is_necessary_and_sufficient() {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/run"]
 fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
     let twice = format!("COFFER_TANG_SERVERS='{0} {0}'", tang.setting().1);
     for (device, setting) in [(&tpm, ""), (&tang, twice.as_str())] {
@@ -159,8 +165,9 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/run"]
 fn unlock_recipes_refuse_unusable_settings() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
     for (device, setting, reason) in [
         (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "Failed to initialize TCTI"),
@@ -174,9 +181,10 @@ fn unlock_recipes_refuse_unusable_settings() {
 }
 
 #[test]
+#[ignore = "needs swtpm and systemd: run .ci/interop unlock"]
 fn unlock_recipes_work_under_the_packaged_unit() {
-    let Some(tools) = UnlockTools::for_test() else { return };
-    let Some(machine) = Machine::for_test() else { return };
+    let tools = UnlockTools::for_test();
+    let machine = Machine::for_test();
     let wait_for_success = |line: &str| wait_until(line, || machine.try_run(line).code == Some(0));
     machine.add_programs(&tools.image);
     let wrapper = include_str!("tpm/systemd-creds");

@@ -4,11 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::diskkey::DiskKey;
-use coffer_tests::node::is_root;
-use coffer_tests::{Daemon, Node, Run, cluster, processes, wait_until};
+use coffer_tests::{Daemon, Node, Run, cluster, needs, processes, wait_until};
 
 use crate::canary::search::{Marker, files_with, processes_with};
 use crate::lock::run_unread;
@@ -34,14 +34,14 @@ pub(crate) fn set_command(node: &Node, script: &str) -> PathBuf {
     node.scratch().path("unlock")
 }
 
-fn nodes<const COUNT: usize>(test_interval: &str) -> Option<[Node; COUNT]> {
-    Some(cluster::nodes()?.map(|node| {
+fn nodes<const COUNT: usize>(test_interval: &str) -> [Node; COUNT] {
+    cluster::nodes().map(|node| {
         let program = set_command(&node, WORKS).display().to_string();
         node.with_environment(vec![
             ("COFFERD_UNLOCK_COMMAND".into(), program),
             ("COFFERD_UNLOCK_TEST_INTERVAL".into(), test_interval.into()),
         ])
-    }))
+    })
 }
 
 /// Starts a cluster with autolock, and returns its daemon and its unlock key.
@@ -97,8 +97,9 @@ fn markers(key: &str) -> [Marker; 2] {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn unlock_key_copies_follow_roles_and_rotations() {
-    let Some([first, joined, promoted]) = &nodes("24h") else { return };
+    let [first, joined, promoted] = &nodes("24h");
     let _daemons = (first.start_cluster(), promoted.start());
     let id = cluster::add_worker(promoted, first);
     first.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
@@ -132,8 +133,9 @@ fn unlock_key_copies_follow_roles_and_rotations() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn disk_keeps_its_copy_until_a_rotation_finishes() {
-    let Some([node]) = &nodes("24h") else { return };
+    let [node] = &nodes("24h");
     let (daemon, _) = start_autolocked(node);
     run_unread(node, &ROTATE);
     daemon.kill();
@@ -164,8 +166,9 @@ fn disk_keeps_its_copy_until_a_rotation_finishes() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn broken_unlock_commands_warn_and_leak_nothing() {
-    let Some([node]) = &nodes("1s") else { return };
+    let [node] = &nodes("1s");
     let (daemon, key) = start_autolocked(node);
     let copy = || fs::read(node.state_dir().join("cluster/unlock-key.1")).unwrap();
     let (before, markers) = (copy(), markers(&key));
@@ -200,11 +203,15 @@ fn broken_unlock_commands_warn_and_leak_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn hanging_unlock_command_does_not_block_a_rotation() {
-    let Some([node]) = &nodes("24h") else { return };
+    let [node] = &nodes("24h");
     let (daemon, _) = start_autolocked(node);
     set_command(node, HANGS);
+    let start = Instant::now();
     let rotated = node.coffer(&ROTATE);
+    // The daemon gives up on the command after 30 seconds.
+    assert!(start.elapsed() < Duration::from_secs(30), "waited {:?}", start.elapsed());
     assert!(rotated.code == Some(0) && rotated.stderr.contains("would stay locked"), "{rotated:?}");
     let key = rotated.stdout.trim().to_owned();
     assert_eq!(disk_version(node), Some(2));
@@ -223,7 +230,7 @@ fn hanging_unlock_command_does_not_block_a_rotation() {
 
 #[test]
 fn slow_unlock_command_keeps_running_while_the_disk_locks() {
-    let Some([node]) = &nodes("24h") else { return };
+    let [node] = &nodes("24h");
     let _daemon = node.start_cluster();
     let wait = "until grep -q 'disk is locked' \"${0%/*}/cofferd.err\"; do sleep 0.1; done";
     set_command(node, &format!("echo $1 >>\"$0.calls\"; {wait}; {WORKS}"));
@@ -234,8 +241,9 @@ fn slow_unlock_command_keeps_running_while_the_disk_locks() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn new_manager_unlocks_itself_after_an_immediate_crash() {
-    let Some([first, joined, promoted]) = &nodes("24h") else { return };
+    let [first, joined, promoted] = &nodes("24h");
     let _first = start_autolocked(first);
     let slow_tpm = format!("[ $1 = decrypt ] || sleep 1; {WORKS}");
 
@@ -259,8 +267,9 @@ fn new_manager_unlocks_itself_after_an_immediate_crash() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn hanging_unlock_command_does_not_prevent_a_join() {
-    let Some([first, joined]) = &nodes("24h") else { return };
+    let [first, joined] = &nodes("24h");
     set_command(joined, HANGS);
     let _daemons = (start_autolocked(first), joined.start());
     cluster::join(joined, first, &cluster::token(first, "manager"));
@@ -268,8 +277,9 @@ fn hanging_unlock_command_does_not_prevent_a_join() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn locked_manager_retries_after_its_command_times_out() {
-    let Some([node]) = &nodes("24h") else { return };
+    let [node] = &nodes("24h");
     start_autolocked(node).0.kill();
     set_command(node, HANGS);
     let daemon = node.start();
@@ -282,7 +292,7 @@ fn locked_manager_retries_after_its_command_times_out() {
 
 #[test]
 fn manual_unlock_works_regardless_of_unlock_command() {
-    let Some([node]) = &nodes("24h") else { return };
+    let [node] = &nodes("24h");
     let (daemon, key) = start_autolocked(node);
     daemon.kill();
     set_command(node, WRONG_KEY);
@@ -310,8 +320,10 @@ fn manual_unlock_works_regardless_of_unlock_command() {
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn unlock_command_that_others_can_modify_is_not_run() {
-    let Some([node]) = &nodes("1s") else { return };
+    needs::root();
+    let [node] = &nodes("1s");
     for args in [["--unlock-command", "unlock"], ["--unlock-test-interval", "0s"]] {
         assert_eq!(Run::of(node.cofferd().args(args), b"").code, Some(125), "{args:?}");
     }
@@ -332,8 +344,6 @@ fn unlock_command_that_others_can_modify_is_not_run() {
         chmod(path, 0o755);
     }
     wait_until_ready(node);
-    if is_root() {
-        chown(&program, Some(65_534), None).unwrap();
-        wait_for_refusal(&program);
-    }
+    chown(&program, Some(65_534), None).unwrap();
+    wait_for_refusal(&program);
 }

@@ -14,8 +14,9 @@ fn inspect(node: &Node, field: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn warning_is_reported_once_across_a_leader_change() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let (mut daemons, receiver) = (form(&nodes), Receiver::start());
     let first = leader(&nodes.each_ref());
     let follower = &nodes[(first + 1) % 3];
@@ -42,8 +43,9 @@ fn warning_is_reported_once_across_a_leader_change() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn hanging_receiver_blocks_nothing_and_loses_nothing() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let (daemon, receiver) = (node.start_cluster(), Receiver::start());
     receiver.subscribe(&node);
     receiver.respond_with(None);
@@ -67,8 +69,9 @@ fn hanging_receiver_blocks_nothing_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failed_rotation_is_reported_once_without_its_value() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let (_daemon, receiver) = (node.start_cluster(), Receiver::start());
     as_root(&node, "secret create db --generate");
     let mut job = words(
@@ -88,8 +91,9 @@ fn failed_rotation_is_reported_once_without_its_value() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn webhook_needs_an_admin_and_hides_its_credentials() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let (daemon, receiver) = (node.start_cluster(), Receiver::start());
     let url = format!("{}{PATH}", receiver.origin);
     let dana = Person::new("dana").invited(&node, "--role admin --names shop-*");
@@ -116,8 +120,9 @@ fn webhook_needs_an_admin_and_hides_its_credentials() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn restore_keeps_the_webhook_but_not_its_queue() {
-    let Some([old, new]) = nodes() else { return };
+    let [old, new] = nodes();
     let (daemon, receiver) = (old.start_cluster(), Receiver::start());
     receiver.subscribe(&old);
     receiver.respond_with(Some(503));

@@ -18,8 +18,8 @@ use crate::operations::writers::Writes;
 const READER_LOG: &str = "/tmp/reads-during-upgrade";
 const ROTATION_PAUSE: Duration = Duration::from_millis(200);
 
-/// Returns the reader's command, or reports a skip.
-pub fn reader() -> Option<Vec<String>> {
+/// Returns the reader's command.
+pub fn reader() -> Vec<String> {
     reader::command(Some(READER_LOG))
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use coffer_tests::vault_api::{self, Client};
-use coffer_tests::{Node, Run, binaries, packages, programs, skipped, wait_until};
+use coffer_tests::{Node, Run, binaries, packages, programs, wait_until};
 use serde_json::json;
 
 use crate::access::people::{Background, as_root};
@@ -49,19 +49,18 @@ pub(super) fn create_app(node: &Node) -> String {
     secret_id
 }
 
-/// Runs `test` against a new cluster, unless one of the clients is unavailable.
+/// Runs `test` against a new cluster.
 fn with_clients(names: &[&str], test: impl FnOnce(&Shell)) {
-    let Some([node]) = vault_api::nodes() else { return };
-    let Some(path) = programs::install(node.scratch(), names) else { return };
+    let [node] = vault_api::nodes();
+    let path = programs::install(node.scratch(), names);
     let _daemon = node.start_cluster();
     test(&Shell { node: &node, admin: Client::admin(&node), path, secret_id: create_app(&node) });
 }
 
 #[test]
+#[ignore = "needs hvac: run .ci/interop vault"]
 fn hvac_passes_its_own_kv_suite() {
-    let Some(source) = packages::python_source("hvac", "2.4.0") else {
-        return skipped("needs hvac's source from PyPI");
-    };
+    let source = packages::python_source("hvac", "2.4.0");
     with_clients(&["hvac"], |shell| {
         let output = shell.run(&format!(
             r#"cp -r '{}/tests' "$SCRIPTS/running_server.py" .
@@ -74,6 +73,7 @@ fn hvac_passes_its_own_kv_suite() {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/run"]
 fn bao_cli_manages_secrets_and_tokens() {
     with_clients(&["bao"], |shell| {
         shell.run(r#". "$SCRIPTS/bao.sh""#);
@@ -81,6 +81,7 @@ fn bao_cli_manages_secrets_and_tokens() {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/interop vault"]
 fn bao_agent_renders_templates_and_follows_changes() {
     with_clients(&["bao"], |shell| {
         let tune = json!({"default_lease_ttl": "1s"});
@@ -114,6 +115,7 @@ fn bao_agent_renders_templates_and_follows_changes() {
 }
 
 #[test]
+#[ignore = "needs Ansible: run .ci/interop vault"]
 fn ansible_writes_and_looks_up_secrets() {
     with_clients(&["ansible"], |shell| {
         shell.run(r#"ansible-playbook "$SCRIPTS/ansible.yml""#);
@@ -122,6 +124,7 @@ fn ansible_writes_and_looks_up_secrets() {
 }
 
 #[test]
+#[ignore = "needs node-vault: run .ci/interop vault"]
 fn node_vault_manages_secrets_and_tokens() {
     with_clients(&["node-vault"], |shell| {
         shell.run(r#"NODE_EXTRA_CA_CERTS=$VAULT_CACERT node "$SCRIPTS/node-vault.cjs""#);
@@ -129,6 +132,7 @@ fn node_vault_manages_secrets_and_tokens() {
 }
 
 #[test]
+#[ignore = "needs OpenTofu: run .ci/interop vault"]
 fn terraform_provider_applies_without_drift_and_destroys() {
     with_clients(&["tofu"], |shell| {
         shell.run(
@@ -146,11 +150,9 @@ fn terraform_provider_applies_without_drift_and_destroys() {
 }
 
 #[test]
+#[ignore = "needs vaultrs: run .ci/long vaultrs"]
 fn vaultrs_parses_every_response() {
-    if std::env::var_os("COFFER_SUITES").is_none() {
-        return skipped("takes minutes to build; set COFFER_SUITES=1 to run it");
-    }
-    let program = packages::crates("vaultrs").expect("crates.io has vaultrs");
+    let program = packages::rust_client("vaultrs");
     with_clients(&[], |shell| {
         shell.run(&format!("'{}'", program.display()));
     });

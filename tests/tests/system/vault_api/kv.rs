@@ -7,7 +7,7 @@ use serde_json::json;
 
 #[test]
 fn subkeys_patches_and_numbers_follow_vault() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
     let data = r#"{"a":{"b":{"c":1},"e":{}},"n":12345678901234567890123}"#;
@@ -40,7 +40,7 @@ fn subkeys_patches_and_numbers_follow_vault() {
 
 #[test]
 fn tuning_a_mount_sets_the_polling_interval() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
     root.get("sys/mounts/team").refused(400, "No secret engine mount at team/");
@@ -62,7 +62,7 @@ fn tuning_a_mount_sets_the_polling_interval() {
 
 #[test]
 fn listing_is_complete_beyond_one_page() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let keys: Vec<_> = (0..coffer_core::kv::KEYS_MAX + 2).map(|key| format!("{key:05}")).collect();
     for batch in keys.chunks(700) {

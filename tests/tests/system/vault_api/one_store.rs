@@ -14,7 +14,7 @@ fn password(text: &str) -> Value {
 
 #[test]
 fn write_reaches_tasks_and_rollback_reaches_clients() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let vault = Client::admin(&node);
     vault.post(DB, &password("one")).expect(200);
@@ -40,7 +40,7 @@ fn write_reaches_tasks_and_rollback_reaches_clients() {
 
 #[test]
 fn plain_names_are_raw_values_under_their_own_mount() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let id = node.secret("shop-key", b"\xff\x00");
     node.secret("bank-key", b"other");
@@ -60,8 +60,9 @@ fn plain_names_are_raw_values_under_their_own_mount() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn deletion_and_settings_apply_to_both_apis() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     let (vault, name) = (Client::admin(&node), "secret/shop/db");
     let read = || node.coffer(&["secret", "read", "--field", "password", name]);
@@ -102,7 +103,7 @@ fn deletion_and_settings_apply_to_both_apis() {
 
 #[test]
 fn concurrent_writes_through_all_managers_lose_nothing() {
-    let Some(nodes) = vault_api::nodes::<3>() else { return };
+    let nodes = vault_api::nodes::<3>();
     let _daemons = cluster::form(&nodes);
     let race = |request: &(dyn Fn(&Client, usize) -> u16 + Sync)| {
         thread::scope(|scope| {

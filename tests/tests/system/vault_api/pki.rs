@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use coffer_tests::needs;
 use coffer_tests::vault_api::{self, Client};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::json;
@@ -20,9 +21,10 @@ fn csr(common_name: Option<&str>, names: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs OpenSSL: run .ci/run"]
 fn issued_certificate_verifies_until_it_is_revoked() {
-    let Some(()) = coffer_tests::programs::require(&["openssl"]) else { return };
-    let Some([node]) = vault_api::nodes() else { return };
+    needs::programs(&["openssl"]);
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let (admin, stranger, sh) = (Client::admin(&node), Client::of(&node), Shell(&node));
     stranger.get("pki/ca").refused(400, "no workload CA yet");
@@ -62,7 +64,7 @@ fn issued_certificate_verifies_until_it_is_revoked() {
 
 #[test]
 fn role_checks_every_name_wherever_it_comes_from() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     as_root(&node, "cert profile create shop-web --dns .a.test");
     as_root(&node, "cert profile create bank --dns .b.test");

@@ -27,7 +27,7 @@ const ENDPOINTS: [(&str, &str, bool); 14] = [
 
 #[test]
 fn every_endpoint_of_a_secret_checks_the_same_rights() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
     for key in ["shop/db", "shop/db/x", "Shop/db", "shopping/db", "shop"] {
@@ -74,7 +74,7 @@ fn every_endpoint_of_a_secret_checks_the_same_rights() {
 
 #[test]
 fn paths_are_decoded_once_and_never_normalized() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let (root, value) = (Client::socket(&node), json!({"data": {}}));
     root.post("secret/data/a%2Fb+c%20%C3%A9", &value).expect(200);
@@ -89,7 +89,7 @@ fn paths_are_decoded_once_and_never_normalized() {
 
 #[test]
 fn bodies_are_bounded_and_never_quoted() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     let admin = Client::admin(&node);
     let put = |value: &str| {
@@ -131,7 +131,7 @@ fn bodies_are_bounded_and_never_quoted() {
 
 #[test]
 fn missing_vault_features_are_refused_by_name() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let (root, stranger, value) = (Client::socket(&node), Client::of(&node), json!({"data": {}}));
     for (header, name) in [("X-Vault-Wrap-TTL", "wrapping"), ("X-Vault-Namespace", "namespaces")] {
@@ -171,7 +171,7 @@ fn missing_vault_features_are_refused_by_name() {
 
 #[test]
 fn health_reports_a_new_or_locked_node() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let (daemon, client) = (node.start(), Client::socket(&node));
     assert_eq!(client.get("sys/health").expect(501)["initialized"], false);
     client.get("sys/health?uninitcode=299&other=1").expect(299);
@@ -189,7 +189,7 @@ fn health_reports_a_new_or_locked_node() {
 
 #[test]
 fn health_fails_without_a_leader() {
-    let Some(nodes) = vault_api::nodes::<2>() else { return };
+    let nodes = vault_api::nodes::<2>();
     let mut daemons = cluster::form(&nodes);
     let client = Client::socket(&nodes[1]);
     wait_until("the second manager is healthy", || client.get("sys/health").status == 200);

@@ -6,7 +6,7 @@ use std::fs;
 use std::mem::discriminant;
 
 use coffer_tests::vault_api::{self, Client, OpenBao};
-use coffer_tests::{Node, binaries, skipped};
+use coffer_tests::{Node, binaries, needs};
 use serde_json::{Value, json};
 
 use super::clients::create_app;
@@ -153,11 +153,11 @@ fn verify_chain(node: &Node, fields: &Fields) {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/interop vault"]
 fn replayed_clients_get_the_same_responses_as_from_openbao() {
-    let Some(([node], openbao)) = vault_api::nodes().zip(OpenBao::for_test()) else { return };
-    if Shell(&node).run("openssl version").code != Some(0) {
-        return skipped("needs OpenSSL");
-    }
+    needs::programs(&["openssl"]);
+    let [node] = vault_api::nodes();
+    let openbao = OpenBao::for_test();
     let (_daemon, issuer) = (node.start_cluster(), Issuer::at("127.0.0.1"));
     let mut servers = [Server::coffer(&node, &issuer), Server::openbao(&openbao.client, &issuer)];
     let claims = json!({"sub": SUBJECT, "kubernetes.io": {"serviceaccount": {"uid": UID}}});

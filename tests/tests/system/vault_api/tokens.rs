@@ -1,7 +1,7 @@
 //! Tests tokens and logins through Vault's API.
 
 use coffer_tests::vault_api::{self, Client, Reply};
-use coffer_tests::{cluster, wait_until};
+use coffer_tests::{cluster, needs, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::issuer::Issuer;
@@ -32,8 +32,9 @@ fn ttl(client: &Client) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
-    let Some(nodes) = vault_api::nodes::<2>() else { return };
+    let nodes = vault_api::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
     let (node, secret) = (&nodes[at], vault_api::token(&nodes[at], "app", "reader", "shop-*"));
@@ -73,7 +74,7 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
 
 #[test]
 fn child_token_restrictions_are_enforced_or_refused() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let secret = vault_api::token(&node, "app", "reader", "*");
     let parent = Client::of(&node).with_token(&secret);
@@ -121,7 +122,7 @@ fn child_token_restrictions_are_enforced_or_refused() {
 
 #[test]
 fn approle_failures_are_indistinguishable() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let [own, other, far] = ["app", "other", "far --from 192.0.2.1"]
         .map(|rest| as_root(&node, &format!("access token create -q {rest}")));
@@ -143,8 +144,9 @@ fn approle_failures_are_indistinguishable() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn other_jwt_audiences_need_an_opt_in_per_issuer() {
-    let Some([node]) = vault_api::nodes() else { return };
+    let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let [k8s, ci] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
     for (issuer, flags) in
@@ -187,9 +189,10 @@ fn other_jwt_audiences_need_an_opt_in_per_issuer() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn context_env_token_survives_a_restart_but_not_logout() {
-    let Some(()) = coffer_tests::programs::require(&["ssh-keygen"]) else { return };
-    let Some([node]) = vault_api::nodes() else { return };
+    needs::programs(&["ssh-keygen"]);
+    let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let env = alice.coffer("context env").assert_ok();

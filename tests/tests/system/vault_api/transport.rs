@@ -6,12 +6,12 @@ use std::os::unix::net::UnixStream;
 use std::thread;
 
 use coffer_tests::http::http_get;
-use coffer_tests::vault_api::{Client, api_addr, bao, nodes, token};
+use coffer_tests::vault_api::{Client, api_addr, nodes, token};
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::access::people::{Person, as_root, has_ssh, refused};
+use crate::access::people::{Person, as_root, refused};
 
 const PATH: &str = "coffer/data/shop-db";
 
@@ -30,7 +30,7 @@ fn read_counts(node: &Node, who: &str) -> Vec<u64> {
 
 #[test]
 fn token_replaces_the_rights_of_the_connection() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     let (app, root) = (reader(&node), Client::socket(&node));
     node.secret("bank-db", b"other");
@@ -59,8 +59,10 @@ fn token_replaces_the_rights_of_the_connection() {
 }
 
 #[test]
+#[ignore = "needs OpenBao: run .ci/run"]
 fn go_client_with_an_unrelated_certificate_uses_its_token() {
-    let (Some([node]), Some(bao)) = (nodes(), bao()) else { return };
+    let [node] = nodes();
+    let bao = coffer_tests::programs::bao();
     let _daemon = node.start_cluster();
     let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
     let mut command = reader(&node).command(bao);
@@ -74,7 +76,7 @@ fn go_client_with_an_unrelated_certificate_uses_its_token() {
 // Covers case 53 in docs/attacks.md.
 #[test]
 fn only_a_valid_token_allows_a_large_body() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     let (admin, body) = (Client::admin(&node), json!({ "data": { "a": "x".repeat(400_000) } }));
     admin.post("secret/data/large", &body).expect(200);
@@ -85,8 +87,9 @@ fn only_a_valid_token_allows_a_large_body() {
 
 // Covers case 53 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn anonymous_clients_cannot_evict_authenticated_connections() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     let mut connection = reader(&node).connect().unwrap();
     let mut strangers = Vec::new();
@@ -105,7 +108,7 @@ fn anonymous_clients_cannot_evict_authenticated_connections() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn repeated_reads_are_counted_and_still_authorized() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let daemon = node.start_cluster();
     let app = reader(&node);
     let poll = || {
@@ -133,8 +136,9 @@ fn repeated_reads_are_counted_and_still_authorized() {
 
 // Covers case 55 in docs/attacks.md.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn follower_never_checks_tokens_against_stale_state() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let follower = (leader + 1) % 3;
@@ -161,8 +165,9 @@ fn follower_never_checks_tokens_against_stale_state() {
 }
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn repeats_are_free_but_need_the_right_to_read() {
-    let Some([node]) = nodes().filter(|_| has_ssh()) else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     // These bindings pass the gate and show the secret, so only the check on the read can refuse.
@@ -178,8 +183,9 @@ fn repeats_are_free_but_need_the_right_to_read() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn unread_responses_count_against_their_identity() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     // JSON escapes each of these bytes as six, so 23 responses exceed the quota.
     node.secret("shop-db", &vec![1; 500_000]);
@@ -198,7 +204,7 @@ fn unread_responses_count_against_their_identity() {
 
 #[test]
 fn address_with_a_trailing_slash_gets_a_hint() {
-    let Some([node]) = nodes() else { return };
+    let [node] = nodes();
     let _daemon = node.start_cluster();
     let mut stream = TcpStream::connect(api_addr(&node)).unwrap();
     stream.write_all(b"GET //v1/sys/health HTTP/1.0\r\n\r\n").unwrap();

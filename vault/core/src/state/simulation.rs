@@ -95,7 +95,6 @@ fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>, seen: u64) ->
     Action::Service(ServiceAction::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report]))
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each step")]
 fn action(state: &State, step: &SimCommand) -> Action {
     let class = Class::Secret;
     let next = |n: u8| state.secrets().get(id(n)).map_or(1, |secret| secret.next);

@@ -310,7 +310,6 @@ pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Comm
     })
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each stored action")]
 fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
     Ok(match action {
         Stored::CreateCluster(first) => {

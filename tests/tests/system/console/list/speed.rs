@@ -34,8 +34,9 @@ const FIRST_PAGES: [&str; 11] = [
 ];
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn every_page_loads_with_many_secrets() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let count = std::env::var("COFFER_CONSOLE_SECRETS").ok().map(|text| text.parse().unwrap());
     let ann = Person::new("ann").invited(&node, "");

@@ -86,8 +86,9 @@ impl<'a> Worker<'a> {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn panel_keeps_up_with_a_thousand_tasks() {
-    let Some([node, worker]) = cluster::nodes() else { return };
+    let [node, worker] = cluster::nodes();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let worker = Worker::replacing(&worker, &node, node.secret("shop-db", b"one"));
@@ -110,6 +111,7 @@ fn panel_keeps_up_with_a_thousand_tasks() {
         worker.report_tasks(batch, 2);
         let panel = live.wait_for(&format!("{reached} of 1,000 tasks have version 2"));
         println!("{} bytes arrived after {:?}", panel.len(), start.elapsed());
+        assert!(cfg!(debug_assertions) || start.elapsed() < Duration::from_secs(2));
         assert_eq!(panel.matches("title=\"web.").count(), TASKS);
         assert!(panel.len() < FRAGMENT_BYTES_MAX);
     }

@@ -34,8 +34,9 @@ const SCREENS: [(&str, &str, &str); 12] = [
 ];
 
 #[test]
+#[ignore = "needs OpenSSH: run .ci/run"]
 fn screens_respect_roles_escape_markup_and_hide_values() {
-    let Some([node]) = serving_nodes() else { return };
+    let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     populate(&node);
     let objects = || {

@@ -8,7 +8,7 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::http::{HttpResponse, try_http_get};
 use coffer_tests::node::own_address;
 use coffer_tests::wait::StopOnDrop;
-use coffer_tests::{Daemon, Node, cluster, consul_api, programs, wait_until};
+use coffer_tests::{Daemon, Node, cluster, consul_api, needs, programs, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -134,12 +134,13 @@ fn replace_leader(nodes: &[Node], daemons: &[Daemon]) {
 }
 
 #[test]
+#[ignore = "needs Traefik: run .ci/interop consul"]
 fn traefik_and_prometheus_follow_a_changing_service() {
-    let Some(()) = programs::require(&["python3"]) else { return };
-    let Some(hosts) = Hosts::for_test(3) else { return };
-    let nodes = [0, 1, 2].map(|at| Node::for_test().unwrap().on_host(&hosts, at));
+    needs::programs(&["python3"]);
+    let hosts = Hosts::for_test(3);
+    let nodes = [0, 1, 2].map(|at| Node::for_test().on_host(&hosts, at));
     let node = &nodes[1];
-    let Some(path) = programs::install(node.scratch(), &["traefik", "prometheus"]) else { return };
+    let path = programs::install(node.scratch(), &["traefik", "prometheus"]);
     let daemons = cluster::form(&nodes);
     node.coffer(&["swarm", "update", "--consul-addr", "8500"]).succeeded();
     let shell = Shell { node, path, token: consul_api::token(node, "proxy", "auditor", "web") };

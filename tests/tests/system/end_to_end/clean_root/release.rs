@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use coffer_tests::binaries::source_tree;
 use coffer_tests::packages::{conda, debian, debian_image};
-use coffer_tests::skipped;
 
 use super::{LATER, Machine, install_upgrade_and_purge};
 
@@ -21,52 +20,50 @@ shift
 for extra; do cp -RH "$extra" packages; done
 "#;
 
-fn dist() -> Option<PathBuf> {
-    let dist = std::env::var_os("COFFER_DIST").map(|dist| source_tree().join(dist));
-    if dist.is_none() {
-        skipped("needs a release in COFFER_DIST");
-    }
-    dist
+fn dist() -> PathBuf {
+    source_tree().join(std::env::var_os("COFFER_DIST").expect("COFFER_DIST should name a release"))
 }
 
 /// Boots a machine with the artifacts, the `check` script and the `extras` in `/media`.
-fn boot(codename: Option<&str>, dist: &Path, extras: &[&Path]) -> Machine {
+fn boot(codename: &str, dist: &Path, extras: &[&Path]) -> Machine {
     let check = source_tree().join("tests/tests/system/end_to_end/clean_root/check");
     let args = [&[dist, check.as_path()], extras].concat();
-    Machine::boot(codename, COPY, &args).expect("the machine should boot")
+    Machine::boot(codename, COPY, &args)
 }
 
 #[test]
+#[ignore = "needs a release: run .ci/long packages"]
 fn released_deb_works_on_debian_11_and_12() {
-    let Some(dist) = dist() else { return };
+    let dist = dist();
     for codename in ["bookworm", "bullseye"] {
-        let machine = Machine::boot(Some(codename), &[COPY, LATER].concat(), &[dist.as_path()]);
-        let machine = machine.expect("the machine should boot");
+        let machine = Machine::boot(codename, &[COPY, LATER].concat(), &[dist.as_path()]);
         print!("Debian {}", machine.run("cat /etc/debian_version"));
         install_upgrade_and_purge(&machine);
     }
 }
 
 #[test]
+#[ignore = "needs a release: run .ci/long packages"]
 fn released_rpm_is_installed_verified_and_erased() {
-    let Some(dist) = dist() else { return };
-    let rpm = debian_image("rpm-image", &["rpm"]).expect("Debian has rpm");
-    let machine = boot(None, &dist, &[]);
+    let dist = dist();
+    let rpm = debian_image("rpm-image", &["rpm"]);
+    let machine = boot("bookworm", &dist, &[]);
     machine.add_programs(&rpm);
     machine.run("/media/check rpm");
 }
 
 #[test]
+#[ignore = "needs a release: run .ci/long packages"]
 fn released_tarballs_work_on_old_and_empty_systems() {
-    let Some(dist) = dist() else { return };
-    let busybox = debian("busybox", &["busybox-static"]).expect("Debian has BusyBox");
-    let glibc = conda("glibc-2.28", "sysroot_linux-64=2.28").expect("needs micromamba");
+    let dist = dist();
+    let busybox = debian("busybox", &["busybox-static"]);
+    let glibc = conda("sysroot_linux-64", "2.28");
     let extras = [
         busybox.join("bin/busybox"),
         glibc.join("x86_64-conda-linux-gnu/sysroot/lib64"),
         source_tree().join("tests/vm/cluster"),
     ];
-    let machine = boot(Some("bullseye"), &dist, &extras.each_ref().map(PathBuf::as_path));
+    let machine = boot("bullseye", &dist, &extras.each_ref().map(PathBuf::as_path));
     for check in ["tarball", "client", "glibc"] {
         machine.run(&format!("/media/check {check}"));
     }

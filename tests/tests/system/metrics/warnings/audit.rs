@@ -76,8 +76,9 @@ fn tamper(node: &Node, older: &Path) {
 
 // Covers case 55 in docs/attacks.md.
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
-    let Some(nodes) = with_clocks::<3>() else { return };
+    let nodes = with_clocks::<3>();
     let (all, [honest, other, taken]) = (form(&nodes, &[]), &nodes);
     let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
@@ -159,7 +160,7 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
 
 #[test]
 fn unwritable_audit_sink_is_reported_and_catches_up() {
-    let Some(node) = Node::for_test() else { return };
+    let node = Node::for_test();
     let file = node.scratch().path("later/audit.jsonl");
     let one = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
     coffer(&node, "swarm init").assert_ok();

@@ -17,10 +17,11 @@ fn run(node: &Node, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failed_renewal_and_exposed_ca_are_reported() {
     const FAILING: &str = "are not being renewed or reloaded";
     const EXPOSED: &str = "can sign certificates for workloads";
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let all = form(&nodes, &[]);
     let (node, both) = (&nodes[0], [&all[0], &all[1]]);
     run(node, "cert profile create shop --dns .shop.test");
@@ -37,12 +38,13 @@ fn failed_renewal_and_exposed_ca_are_reported() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn workload_ca_renews_itself_and_warns_of_expiry() {
     const OVERDUE: &str = "expire soon and have not been renewed";
     const UNLOADED: &str = "may still be using an expiring or revoked certificate";
     const STALLED: &str = "a new root for workloads has been waiting";
     const EXPIRING: &str = "the signing CA for workloads";
-    let Some([node]) = with_clocks::<1>() else { return };
+    let [node] = with_clocks::<1>();
     let one = WatchedNode::start(&node, &[]);
     run(&node, "swarm init");
     let issue = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
@@ -79,8 +81,9 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn manager_with_a_wrong_clock_does_not_sign() {
-    let Some(nodes) = with_clocks::<3>() else { return };
+    let nodes = with_clocks::<3>();
     let _all = form(&nodes, &[]);
     let issue = format!("cert issue --force -o {} web", nodes[0].scratch().path("tls").display());
     run(&nodes[2], &issue);

@@ -5,8 +5,9 @@ use coffer_tests::{cluster, wait_until};
 use super::{WatchedNode, wait_for_warning};
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn dead_worker_and_its_secret_holders_are_reported() {
-    let Some([manager, worker]) = cluster::nodes() else { return };
+    let [manager, worker] = cluster::nodes();
     let watched = WatchedNode::start(&manager, &[]);
     manager.coffer(&["swarm", "init"]).assert_ok();
     let daemon = worker.start();

@@ -10,9 +10,10 @@ use coffer_tests::{BadDisk, wait_until};
 use super::{form, wait_for_warning, wait_until_cleared};
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn disk_problems_are_reported_by_all_managers() {
-    let Some(nodes) = nodes::<3>() else { return };
-    let Some(disk) = BadDisk::under(&nodes[2]) else { return };
+    let nodes = nodes::<3>();
+    let disk = BadDisk::under(&nodes[2]);
     let small = nodes[1].state_dir();
     let small = small.to_str().expect("test paths are UTF-8");
     fs::create_dir_all(small).unwrap();

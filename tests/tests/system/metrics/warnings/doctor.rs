@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-use coffer_tests::node::{clean, is_root};
+use coffer_tests::node::clean;
 use coffer_tests::warnings::{FINDINGS, Finding};
-use coffer_tests::{BadDisk, Node, Run, Scratch, binaries, skipped};
+use coffer_tests::{BadDisk, Node, Run, Scratch, binaries, needs};
 use serde_json::Value;
 
 /// A command prefix that switches to a non-root user.
@@ -82,17 +82,15 @@ fn assert_finding(run: &Run, text: &str) -> bool {
 }
 
 fn machine() -> Node {
-    let node = Node::for_test().expect("root may run a daemon").with_address();
+    let node = Node::for_test().with_address();
     fs::create_dir(node.scratch().path("machine")).unwrap();
     node
 }
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn doctor_finds_machine_problems() {
-    if !is_root() {
-        skipped("needs root to set up mounts and limits");
-        return;
-    }
+    needs::root();
     let programs = Scratch::new();
     let (coffer, _) = binaries::installed(&programs);
     for (text, commands) in MACHINES {
@@ -119,7 +117,7 @@ fn doctor_finds_machine_problems() {
     finds(&coffer, &node, "any user can connect to", run);
 
     let node = machine();
-    let Some(disk) = BadDisk::under(&node) else { return };
+    let disk = BadDisk::under(&node);
     finds(&coffer, &node, "flushes are not guaranteed to reach a disk", run);
     for (flush_ms, is_bad) in [(40, false), (700, true)] {
         disk.set(|faults| faults.flush_ms = flush_ms);

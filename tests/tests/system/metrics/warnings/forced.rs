@@ -8,8 +8,9 @@ use rustix::process::Signal;
 use super::{form, wait_for_warning, wait_until_cleared};
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn managers_left_behind_warn_and_refuse_forced_recovery() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let all = form(&nodes, &[]);
     let leads = leader(&nodes.each_ref());
     let (forced, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);

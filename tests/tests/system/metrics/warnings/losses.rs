@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use coffer_tests::cluster::{join, leader, nodes, token};
-use coffer_tests::{faketime, skipped, wait_until};
+use coffer_tests::{faketime, wait_until};
 
 use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn lost_managers_are_reported_by_all_survivors() {
-    let Some(nodes) = nodes::<4>() else { return };
-    let has_clocks = faketime::library().is_some();
-    let nodes = nodes.map(|node| match faketime::environment(&node) {
-        Some(environment) => node.with_environment(environment),
-        None => node,
+    let nodes = nodes::<4>();
+    let nodes = nodes.map(|node| {
+        let environment = faketime::environment(&node);
+        node.with_environment(environment)
     });
     let (managers, worker) = (&nodes[..3], &nodes[3]);
     let all = form(managers, &[]);
@@ -36,14 +36,10 @@ fn lost_managers_are_reported_by_all_survivors() {
     }
 
     let watched = [&all[0], &all[1], &all[2]];
-    if has_clocks {
-        faketime::step(&managers[1], -20);
-        wait_for_warning("the clock of manager {name}", &watched);
-        faketime::step(&managers[1], 0);
-        wait_until_cleared("the clock of manager {name}", &watched);
-    } else {
-        skipped("clocks need libfaketime");
-    }
+    faketime::step(&managers[1], -20);
+    wait_for_warning("the clock of manager {name}", &watched);
+    faketime::step(&managers[1], 0);
+    wait_until_cleared("the clock of manager {name}", &watched);
 
     let leads = leader(&[&managers[0], &managers[1], &managers[2]]);
     let (gone, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);

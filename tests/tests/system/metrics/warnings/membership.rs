@@ -12,8 +12,9 @@ const UNSEEN: &str = "manager {name} has not seen the removal of another manager
 const REMOVED: &str = "this manager was removed from the cluster";
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn changes_blocked_by_an_offline_manager_are_reported() {
-    let Some(nodes) = nodes::<5>() else { return };
+    let nodes = nodes::<5>();
     let all = form(&nodes[..4], &[]);
     let (first, down, gone, joining) = (&nodes[0], &all[2], &all[3], &nodes[4]);
     let up = [&all[0], &all[1]];
@@ -41,8 +42,9 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
 
 /// A manager must not erase its state when only one peer reports that it was removed.
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let all = form(&nodes, &[]);
     let (gone, gone_id) = (&all[2], id(&nodes[2]));
     gone.kill();

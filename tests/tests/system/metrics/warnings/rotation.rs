@@ -7,9 +7,10 @@ use super::{form, wait_for_warning, wait_until_cleared};
 use crate::access::people::{as_root, words};
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn troubled_schedules_are_reported_and_counted() {
     const TEXT: &str = "the scheduled rotation of";
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let all = form(&nodes, &[]);
     let (node, watched) = (&nodes[0], [&all[0], &all[1]]);
     let names: Vec<_> = (0..11).map(|number| format!("payroll-{number}")).collect();

@@ -9,8 +9,9 @@ const CRASHING: &str = "tasks of these services keep failing";
 const SHORT: &str = "these services have had too few running tasks";
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn crashing_and_underreplicated_services_are_reported() {
-    let Some(nodes) = with_clocks::<3>() else { return };
+    let nodes = with_clocks::<3>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
     let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();

@@ -7,7 +7,7 @@ use coffer_tests::cluster::{leader, nodes};
 use coffer_tests::messages::{CreateValuesRequest, NewValue, ValueSpec};
 use coffer_tests::node::own_address;
 use coffer_tests::proxy::Proxies;
-use coffer_tests::{Node, Wire};
+use coffer_tests::{Node, Wire, needs};
 use prost::Message;
 
 use super::{WatchedNode, join_all, wait_for_warning, wait_until_cleared};
@@ -19,12 +19,11 @@ const VALUE_BYTES: usize = 8 << 10;
 const VALUES: usize = 3_000;
 
 #[test]
+#[ignore = "needs root: run .ci/run"]
 fn lagging_manager_is_reported_by_all_managers() {
+    needs::root();
     // The proxies identify each manager by inspecting its file descriptors.
-    if !crate::can_inspect_daemons() {
-        return;
-    }
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let nodes = nodes.map(|node| node.behind(&own_address()));
     let route = |node: &Node| {
         let text = |address: Option<&str>| address.expect("the node has an address").to_owned();

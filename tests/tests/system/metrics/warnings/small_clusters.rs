@@ -8,29 +8,25 @@ use std::process::Command;
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::root::{RootPlan, issue_root};
 use coffer_tests::cluster::nodes;
-use coffer_tests::{Node, faketime, skipped, wait_until};
+use coffer_tests::{Node, faketime, wait_until};
 
 use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 const DAY: i64 = 86_400;
 
-/// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
-/// possible.
-pub(super) fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    let nodes = nodes::<COUNT>()?;
-    if faketime::library().is_none() {
-        skipped("needs libfaketime");
-        return None;
-    }
-    Some(nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("libfaketime is installed");
+/// Returns nodes whose clocks the test can set.
+pub(super) fn with_clocks<const COUNT: usize>() -> [Node; COUNT] {
+    let nodes = nodes::<COUNT>();
+    nodes.map(|node| {
+        let environment = faketime::environment(&node);
         node.with_environment(environment)
-    }))
+    })
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn two_managers_warn_about_their_count_and_clock_skew() {
-    let Some(nodes) = with_clocks::<2>() else { return };
+    let nodes = with_clocks::<2>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1]];
     wait_for_warning("two managers are no safer than one", &watched);
@@ -44,8 +40,9 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn single_manager_warns_about_memory_and_key_rotation() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let one = WatchedNode::start(&node, &["--memory-budget", "100000"]);
     node.coffer(&["swarm", "init"]).assert_ok();
 
@@ -68,8 +65,9 @@ fn single_manager_warns_about_memory_and_key_rotation() {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn single_manager_warns_about_backups_and_root_expiry() {
-    let Some([node]) = with_clocks::<1>() else { return };
+    let [node] = with_clocks::<1>();
     let one = WatchedNode::start(&node, &[]);
     node.coffer(&["swarm", "init"]).assert_ok();
     faketime::step(&node, DAY + 60);
@@ -118,7 +116,7 @@ fn install_root_expiring_in(node: &Node, days: u64) {
 
 #[test]
 fn crash_looping_and_locked_managers_raise_alerts() {
-    let Some([node]) = nodes::<1>() else { return };
+    let [node] = nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
     node.coffer(&["swarm", "init"]).assert_ok();
     for _ in 0..6 {

@@ -22,9 +22,10 @@ fn certificate_expiring_in(left: Duration) -> String {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn expiring_stored_certificate_is_reported_until_replaced() {
     const TEXT: &str = "certificates in secrets or configs expire soon or have expired";
-    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes::<3>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
     nodes[0].secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
@@ -38,9 +39,10 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn secret_expiry_is_reported_until_rotated() {
     const TEXTS: [&str; 2] = ["these secrets expire soon", "these secrets have expired"];
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1]];
     as_root(&nodes[0], "secret create --generate --expires 3d key");

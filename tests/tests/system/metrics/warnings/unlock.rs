@@ -7,9 +7,10 @@ use super::{WatchedNode, join_all, wait_for_warning, wait_until_cleared};
 use crate::unattended::unlock::{FAILS, WORKS, set_command};
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn managers_that_would_stay_locked_are_reported_everywhere() {
     let (missing, failing) = ("has no unlock command", "{name} would stay locked");
-    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let nodes = cluster::nodes::<2>();
     let program = set_command(&nodes[0], WORKS);
     let args = ["--unlock-command", program.to_str().unwrap(), "--unlock-test-interval", "1s"];
     let (first, second) =

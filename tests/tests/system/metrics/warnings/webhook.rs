@@ -9,9 +9,10 @@ const FAILING: &str = "the webhook is failing";
 const DROPPED: &str = "webhook notifications were dropped";
 
 #[test]
+#[ignore = "slow: run .ci/run"]
 fn failing_webhook_and_dropped_notifications_are_reported() {
     // Having two managers is itself a warning, so there is a message to send.
-    let Some(nodes) = nodes::<2>() else { return };
+    let nodes = nodes::<2>();
     let (all, receiver) = (form(&nodes, &[]), Receiver::start());
     let watched = [&all[0], &all[1]];
     receiver.respond_with(Some(503));

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::{slice, thread};
 
 use coffer_tests::databases::{Database, PORT, with_clients};
-use coffer_tests::{Run, Scratch, databases, skipped, wait_until};
+use coffer_tests::{Run, Scratch, databases, needs, wait_until};
 use serde_json::json;
 
 /// A script that runs `$@` like a task: with `$0` as its secrets, and without a terminal.
@@ -33,10 +33,10 @@ struct Job {
 }
 
 impl Job {
-    fn new(kind: &'static str) -> Option<Self> {
-        let (database, files) = (Database::for_test(kind)?, Scratch::new());
+    fn new(kind: &'static str) -> Self {
+        let (database, files) = (Database::for_test(kind), Scratch::new());
         files.file("admin", databases::ADMIN_PASSWORD.as_bytes());
-        Some(Self { database, files })
+        Self { database, files }
     }
 
     fn user(&self, version: usize) -> &'static str {
@@ -92,8 +92,9 @@ fn assert_no_password(text: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL: run .ci/run"]
 fn postgres_recipe_never_breaks_or_leaks_a_password() {
-    let Some(mut job) = Job::new("postgres") else { return };
+    let mut job = Job::new("postgres");
     keeps_the_contract(&mut job);
     assert!(!job.database.log().contains("PASSWORD 'md5"), "an MD5 hash is enough to log in");
     job.grant(1, 3).fails(&[], "--rotate-users app_a,app_b");
@@ -101,17 +102,19 @@ fn postgres_recipe_never_breaks_or_leaks_a_password() {
 }
 
 #[test]
+#[ignore = "needs MariaDB: run .ci/interop databases"]
 fn mariadb_recipe_never_breaks_or_leaks_a_password() {
-    let Some(mut job) = Job::new("mariadb") else { return };
+    let mut job = Job::new("mariadb");
     keeps_the_contract(&mut job);
 }
 
 #[test]
+#[ignore = "needs Redis: run .ci/interop databases"]
 fn redis_recipe_never_breaks_or_leaks_a_password() {
-    let Some(mut job) = Job::new("redis") else { return };
+    let mut job = Job::new("redis");
     keeps_the_contract(&mut job);
 
-    let replica = Database::for_test("redis").unwrap();
+    let replica = Database::for_test("redis");
     let send = |words: &[&str]| {
         let mut client = replica.command(&["client", "-h", &replica.host, "-p", PORT]);
         client.env("REDISCLI_AUTH", "any").args(["--user", "replica"]).args(words);
@@ -204,9 +207,7 @@ fn reports_servers_that_do_not_respond(job: &Job) {
 }
 
 fn keeps_passwords_out_of_arguments_and_files(job: &Job) {
-    if !Command::new("strace").arg("true").output().is_ok_and(|run| run.status.success()) {
-        return skipped("needs strace");
-    }
+    needs::programs(&["strace"]);
     // `run` searches the trace for passwords, because it is part of the output.
     let run = job.run(&["strace", "-f", "-s4096", "-etrace=execve,openat"]);
     assert!(run.code == Some(0) && run.stderr.contains("\"rotator\""), "{run:?}");

@@ -25,8 +25,8 @@ struct Rack<'a> {
 }
 
 impl<'a> Rack<'a> {
-    fn new(nodes: &'a [Node; 3], devices: Vec<Device<'a>>) -> Option<Self> {
-        let disks = nodes.iter().map(BadDisk::under).collect::<Option<_>>()?;
+    fn new(nodes: &'a [Node; 3], devices: Vec<Device<'a>>) -> Self {
+        let disks = nodes.iter().map(BadDisk::under).collect();
         let rng = SeededRng::new(SeededRng::seed());
         let mut rack = Self { nodes, daemons: Vec::new(), disks, devices, rng };
         rack.start_daemons();
@@ -39,7 +39,7 @@ impl<'a> Rack<'a> {
             assert!(joined.code == Some(0) || joined.stderr.contains("Timeout"), "{joined:?}");
         }
         wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
-        Some(rack)
+        rack
     }
 
     fn start_daemons(&mut self) {
@@ -90,8 +90,8 @@ fn rotation_steps(old: usize) -> [String; 5] {
 }
 
 fn survive_power_losses(devices: Vec<Device<'_>>) {
-    let Some(nodes) = cluster::nodes() else { return };
-    let Some(mut rack) = Rack::new(&nodes, devices) else { return };
+    let nodes = cluster::nodes();
+    let mut rack = Rack::new(&nodes, devices);
     rack.wait_until_healthy(1);
     if std::env::var_os("COFFER_EVERY_STEP").is_none() {
         rack.rotate_until(&rotation_steps(1)[..4]);
@@ -116,13 +116,15 @@ fn survive_power_losses(devices: Vec<Device<'_>>) {
 }
 
 #[test]
+#[ignore = "needs swtpm: run .ci/run"]
 fn tpm_unlocks_after_power_loss_during_key_rotation() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     survive_power_losses((0..3).map(|_| Device::tpm(&tools)).collect());
 }
 
 #[test]
+#[ignore = "needs Tang: run .ci/interop unlock"]
 fn tang_unlocks_after_power_loss_during_key_rotation() {
-    let Some(tools) = UnlockTools::for_test() else { return };
+    let tools = UnlockTools::for_test();
     survive_power_losses(vec![Device::tang(&tools)]);
 }

@@ -82,9 +82,10 @@ fn stuck_removed_task_does_not_block_its_node() {
     assert_eq!(Reservations::of(&bench.state).lack(node, &reserving.task), None);
 }
 
-/// Regression test: this took minutes when every grant of every task iterated over all tasks.
+/// This took minutes when every grant of every task iterated over all tasks. The core cannot read a
+/// clock, so that would show only in the gate's list of slow tests.
 #[test]
-fn canary_does_not_slow_down_assignments_of_large_service() {
+fn canary_reaches_one_task_of_a_large_service() {
     let object = ObjectId::from_entropy([5; 17]);
     let mut bench = Bench::with_replicas(0);
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
