@@ -9,6 +9,9 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    uses: ./.github/workflows/gate.yml
+
   check:
     runs-on: ubuntu-24.04
     environment: release
@@ -25,7 +28,7 @@ jobs:
 
   # Compiling runs the dependencies' build scripts, so this job gets no key and cannot publish.
   build:
-    needs: check
+    needs: [check, gate]
     runs-on: ubuntu-24.04
     strategy:
       matrix:

@@ -1,0 +1,71 @@
+# Functions for the scripts that run tests. Source this file from the root of the source tree.
+# shellcheck shell=bash
+
+target=${CARGO_TARGET_DIR:-$PWD/target}
+export CARGO_TERM_COLOR=never PATH=$PATH:$target/downloads/nextest/bin
+
+# The scripts share one build, which is lightly optimized and has the allocator of a release.
+packages=(--workspace --locked --features coffer-memory/jemalloc)
+
+# The areas of `.ci/interop`, with the programs that each one downloads.
+areas() {
+  cat <<'END'
+certificates  nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL and scanners
+console       Chromium, Playwright and axe
+consul        Consul, py-consul, Traefik, Prometheus, Docker Engine and OpenBao
+databases     PostgreSQL, MariaDB and Redis
+docker        Docker Engine, Compose, docker-py and bollard
+guides        the ACME, Consul and Vault clients, databases and unlock tools that the guides use
+packaging     cargo-deny and actionlint
+unlock        swtpm, Tang, clevis and systemd
+vault         OpenBao, hvac, Ansible, node-vault and OpenTofu
+END
+}
+
+step() { printf '\n== %s (at %ss)\n' "$1" "$SECONDS"; }
+
+# Says what a run will do to this machine, and stops now if it cannot. $1 lists its downloads.
+announce() {
+  fold -s -w 100 <<END
+This downloads into $target/downloads: $1. It adds cargo-nextest and common programs such as curl \
+if they are missing. tests/downloads and the tests pin the versions.
+
+It runs these programs as root, in private mount, process and network namespaces. It installs \
+nothing, and removes its temporary files and control groups when it ends or is interrupted. The \
+kernel may load modules, such as bridge, veth and overlay.
+END
+  .ci/sandbox --check
+}
+
+build() {
+  step 'build'
+  # The packaging tests also read the crates of other platforms.
+  cargo fetch --locked --quiet
+  cargo nextest --version >/dev/null 2>&1 ||
+    cargo install --locked --root "$target/downloads/nextest" cargo-nextest@0.9.143
+  cargo test "${packages[@]}" --profile ci --no-run --quiet
+}
+
+# Prints each test that `cargo test` ignores as "NAME ... ignored, REASON". With `--bench`, the
+# harness reports every test without running it.
+ignored_tests() {
+  cargo test "${packages[@]}" --profile ci --tests -- --bench --ignored 2>/dev/null |
+    sed -n 's/^test \(.* \.\.\. ignored\)/\1/p'
+}
+
+# Prints a nextest filter for the tests whose reason ends with "run .ci/" and this regular expression.
+tests_of() {
+  ignored_tests | sed -nE "s#^(\S+) .*: run \.ci/($1)\$#test(=\1) or#p" | tr '\n' ' '
+  echo 'none()'
+}
+
+# Runs the tests that match a nextest filter, and then lists the slowest.
+run_tests() {
+  local log=$target/ci/last-run.log status=0
+  .ci/sandbox cargo nextest run "${packages[@]}" --cargo-profile ci --offline --run-ignored all \
+    --hide-progress-bar --filterset "$1" 2>&1 | tee "$log" || status=$?
+  step 'the twenty slowest tests'
+  sed -nE 's/^ +(PASS|LEAK|FAIL) \[ *([0-9]+)\.[0-9]+s\] +(\([ 0-9/]+\) )?/\2 s  /p' "$log" |
+    sort -urk 1,1n -k 3 | tail -n 20 | tac
+  return $status
+}
