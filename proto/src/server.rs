@@ -160,12 +160,12 @@ impl Call {
 }
 
 /// Erases the type of a method's response.
-pub(crate) fn message(result: Reply<impl Encode>) -> Reply<Outgoing> {
+pub(crate) fn erase_message(result: Reply<impl Encode>) -> Reply<Outgoing> {
     Ok(result?.map(Outgoing::new))
 }
 
 /// Erases the type of a method's stream of responses.
-pub(crate) fn stream<S, M>(result: Reply<S>) -> Reply<BoxStream<Outgoing>>
+pub(crate) fn erase_stream<S, M>(result: Reply<S>) -> Reply<BoxStream<Outgoing>>
 where
     S: Stream<Item = Result<M, Status>> + Send + 'static,
     M: Encode,
@@ -223,3 +223,6 @@ impl<In, Out> Service<Request<In>> for Method<In, Out> {
         self.0.take().expect("tonic calls a method once per request")(request)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -115,7 +115,7 @@ fn trait_method(method: &Method) -> String {
 }
 
 fn route(service: &Service, method: &Method) -> String {
-    let erase = if method.server_streaming { "stream" } else { "message" };
+    let erase = if method.server_streaming { "erase_stream" } else { "erase_message" };
     format!(
         "{:?} => call.{}(|request| async move {{
             server::{erase}(T::{}(&handler, request).await)

@@ -836,92 +836,94 @@ pub mod access_server {
             match call.path() {
                 "/coffer.v1.Access/Challenge" => {
                     call.unary(|request| async move {
-                        server::message(T::challenge(&handler, request).await)
+                        server::erase_message(T::challenge(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Login" => {
                     call.unary(|request| async move {
-                        server::message(T::login(&handler, request).await)
+                        server::erase_message(T::login(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Logout" => {
                     call.unary(|request| async move {
-                        server::message(T::logout(&handler, request).await)
+                        server::erase_message(T::logout(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/WhoAmI" => {
                     call.unary(|request| async move {
-                        server::message(T::who_am_i(&handler, request).await)
+                        server::erase_message(T::who_am_i(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/CanI" => {
                     call.unary(|request| async move {
-                        server::message(T::can_i(&handler, request).await)
+                        server::erase_message(T::can_i(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Who" => {
                     call.unary(|request| async move {
-                        server::message(T::who(&handler, request).await)
+                        server::erase_message(T::who(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Grant" => {
                     call.unary(|request| async move {
-                        server::message(T::grant(&handler, request).await)
+                        server::erase_message(T::grant(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Revoke" => {
                     call.unary(|request| async move {
-                        server::message(T::revoke(&handler, request).await)
+                        server::erase_message(T::revoke(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Invite" => {
                     call.unary(|request| async move {
-                        server::message(T::invite(&handler, request).await)
+                        server::erase_message(T::invite(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/UpdateIdentity" => {
                     call.unary(|request| async move {
-                        server::message(T::update_identity(&handler, request).await)
+                        server::erase_message(
+                            T::update_identity(&handler, request).await,
+                        )
                     })
                 }
                 "/coffer.v1.Access/UpdateGroup" => {
                     call.unary(|request| async move {
-                        server::message(T::update_group(&handler, request).await)
+                        server::erase_message(T::update_group(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/LoginLine" => {
                     call.unary(|request| async move {
-                        server::message(T::login_line(&handler, request).await)
+                        server::erase_message(T::login_line(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/AddLogin" => {
                     call.unary(|request| async move {
-                        server::message(T::add_login(&handler, request).await)
+                        server::erase_message(T::add_login(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/SetIssuer" => {
                     call.unary(|request| async move {
-                        server::message(T::set_issuer(&handler, request).await)
+                        server::erase_message(T::set_issuer(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/ListIssuers" => {
                     call.unary(|request| async move {
-                        server::message(T::list_issuers(&handler, request).await)
+                        server::erase_message(T::list_issuers(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Access/RemoveIssuer" => {
                     call.unary(|request| async move {
-                        server::message(T::remove_issuer(&handler, request).await)
+                        server::erase_message(T::remove_issuer(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -1031,27 +1033,27 @@ pub mod sessions_server {
             match call.path() {
                 "/coffer.v1.Sessions/Login" => {
                     call.unary(|request| async move {
-                        server::message(T::login(&handler, request).await)
+                        server::erase_message(T::login(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Sessions/Lookup" => {
                     call.unary(|request| async move {
-                        server::message(T::lookup(&handler, request).await)
+                        server::erase_message(T::lookup(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Sessions/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Sessions/Renew" => {
                     call.unary(|request| async move {
-                        server::message(T::renew(&handler, request).await)
+                        server::erase_message(T::renew(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Sessions/Revoke" => {
                     call.unary(|request| async move {
-                        server::message(T::revoke(&handler, request).await)
+                        server::erase_message(T::revoke(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -3666,82 +3668,84 @@ pub mod swarm_server {
             match call.path() {
                 "/coffer.v1.Swarm/Init" => {
                     call.unary(|request| async move {
-                        server::message(T::init(&handler, request).await)
+                        server::erase_message(T::init(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Join" => {
                     call.unary(|request| async move {
-                        server::message(T::join(&handler, request).await)
+                        server::erase_message(T::join(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Leave" => {
                     call.unary(|request| async move {
-                        server::message(T::leave(&handler, request).await)
+                        server::erase_message(T::leave(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/RotateToken" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate_token(&handler, request).await)
+                        server::erase_message(T::rotate_token(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Status" => {
                     call.unary(|request| async move {
-                        server::message(T::status(&handler, request).await)
+                        server::erase_message(T::status(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Update" => {
                     call.unary(|request| async move {
-                        server::message(T::update(&handler, request).await)
+                        server::erase_message(T::update(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/UnlockKey" => {
                     call.unary(|request| async move {
-                        server::message(T::unlock_key(&handler, request).await)
+                        server::erase_message(T::unlock_key(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/ActivateUnlockKey" => {
                     call.unary(|request| async move {
-                        server::message(T::activate_unlock_key(&handler, request).await)
+                        server::erase_message(
+                            T::activate_unlock_key(&handler, request).await,
+                        )
                     })
                 }
                 "/coffer.v1.Swarm/Unlock" => {
                     call.unary(|request| async move {
-                        server::message(T::unlock(&handler, request).await)
+                        server::erase_message(T::unlock(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/AwaitLock" => {
                     call.unary(|request| async move {
-                        server::message(T::await_lock(&handler, request).await)
+                        server::erase_message(T::await_lock(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/ApiPort" => {
                     call.unary(|request| async move {
-                        server::message(T::api_port(&handler, request).await)
+                        server::erase_message(T::api_port(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/JoinTokens" => {
                     call.unary(|request| async move {
-                        server::message(T::join_tokens(&handler, request).await)
+                        server::erase_message(T::join_tokens(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/RotateKeys" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate_keys(&handler, request).await)
+                        server::erase_message(T::rotate_keys(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/KeyStatus" => {
                     call.unary(|request| async move {
-                        server::message(T::key_status(&handler, request).await)
+                        server::erase_message(T::key_status(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/WatchKeys" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch_keys(&handler, request).await)
+                        server::erase_stream(T::watch_keys(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -3825,17 +3829,17 @@ pub mod tokens_server {
             match call.path() {
                 "/coffer.v1.Tokens/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Tokens/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Tokens/Revoke" => {
                     call.unary(|request| async move {
-                        server::message(T::revoke(&handler, request).await)
+                        server::erase_message(T::revoke(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -3936,22 +3940,22 @@ pub mod certificates_server {
             match call.path() {
                 "/coffer.v1.Certificates/Log" => {
                     call.unary(|request| async move {
-                        server::message(T::log(&handler, request).await)
+                        server::erase_message(T::log(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certificates/VerifyLog" => {
                     call.unary(|request| async move {
-                        server::message(T::verify_log(&handler, request).await)
+                        server::erase_message(T::verify_log(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certificates/Crl" => {
                     call.unary(|request| async move {
-                        server::message(T::crl(&handler, request).await)
+                        server::erase_message(T::crl(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certificates/Timeline" => {
                     call.unary(|request| async move {
-                        server::message(T::timeline(&handler, request).await)
+                        server::erase_message(T::timeline(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -4081,37 +4085,37 @@ pub mod nodes_server {
             match call.path() {
                 "/coffer.v1.Nodes/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Update" => {
                     call.unary(|request| async move {
-                        server::message(T::update(&handler, request).await)
+                        server::erase_message(T::update(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Confirm" => {
                     call.unary(|request| async move {
-                        server::message(T::confirm(&handler, request).await)
+                        server::erase_message(T::confirm(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Reenroll" => {
                     call.unary(|request| async move {
-                        server::message(T::reenroll(&handler, request).await)
+                        server::erase_message(T::reenroll(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Nodes/Renew" => {
                     call.unary(|request| async move {
-                        server::message(T::renew(&handler, request).await)
+                        server::erase_message(T::renew(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -4404,102 +4408,102 @@ pub mod secrets_server {
             match call.path() {
                 "/coffer.v1.Secrets/Read" => {
                     call.unary(|request| async move {
-                        server::message(T::read(&handler, request).await)
+                        server::erase_message(T::read(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/ListDeleted" => {
                     call.unary(|request| async move {
-                        server::message(T::list_deleted(&handler, request).await)
+                        server::erase_message(T::list_deleted(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Undelete" => {
                     call.unary(|request| async move {
-                        server::message(T::undelete(&handler, request).await)
+                        server::erase_message(T::undelete(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Purge" => {
                     call.unary(|request| async move {
-                        server::message(T::purge(&handler, request).await)
+                        server::erase_message(T::purge(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/PlanTransfer" => {
                     call.unary(|request| async move {
-                        server::message(T::plan_transfer(&handler, request).await)
+                        server::erase_message(T::plan_transfer(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Rename" => {
                     call.unary(|request| async move {
-                        server::message(T::rename(&handler, request).await)
+                        server::erase_message(T::rename(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Copy" => {
                     call.unary(|request| async move {
-                        server::message(T::copy(&handler, request).await)
+                        server::erase_message(T::copy(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Schedule" => {
                     call.unary(|request| async move {
-                        server::message(T::schedule(&handler, request).await)
+                        server::erase_message(T::schedule(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Unschedule" => {
                     call.unary(|request| async move {
-                        server::message(T::unschedule(&handler, request).await)
+                        server::erase_message(T::unschedule(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/StartRound" => {
                     call.unary(|request| async move {
-                        server::message(T::start_round(&handler, request).await)
+                        server::erase_message(T::start_round(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/CancelRound" => {
                     call.unary(|request| async move {
-                        server::message(T::cancel_round(&handler, request).await)
+                        server::erase_message(T::cancel_round(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Rotate" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate(&handler, request).await)
+                        server::erase_message(T::rotate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Activate" => {
                     call.unary(|request| async move {
-                        server::message(T::activate(&handler, request).await)
+                        server::erase_message(T::activate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Rollback" => {
                     call.unary(|request| async move {
-                        server::message(T::rollback(&handler, request).await)
+                        server::erase_message(T::rollback(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Destroy" => {
                     call.unary(|request| async move {
-                        server::message(T::destroy(&handler, request).await)
+                        server::erase_message(T::destroy(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Secrets/Update" => {
                     call.unary(|request| async move {
-                        server::message(T::update(&handler, request).await)
+                        server::erase_message(T::update(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -4645,47 +4649,47 @@ pub mod configs_server {
             match call.path() {
                 "/coffer.v1.Configs/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Rotate" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate(&handler, request).await)
+                        server::erase_message(T::rotate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Activate" => {
                     call.unary(|request| async move {
-                        server::message(T::activate(&handler, request).await)
+                        server::erase_message(T::activate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Rollback" => {
                     call.unary(|request| async move {
-                        server::message(T::rollback(&handler, request).await)
+                        server::erase_message(T::rollback(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Destroy" => {
                     call.unary(|request| async move {
-                        server::message(T::destroy(&handler, request).await)
+                        server::erase_message(T::destroy(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Configs/Update" => {
                     call.unary(|request| async move {
-                        server::message(T::update(&handler, request).await)
+                        server::erase_message(T::update(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -4752,7 +4756,7 @@ pub mod events_server {
             match call.path() {
                 "/coffer.v1.Events/Watch" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch(&handler, request).await)
+                        server::erase_stream(T::watch(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -4892,32 +4896,34 @@ pub mod backup_server {
             match call.path() {
                 "/coffer.v1.Backup/Save" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::save(&handler, request).await)
+                        server::erase_stream(T::save(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Backup/Inspect" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Backup/Verify" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::verify(&handler, request).await)
+                        server::erase_message(T::verify(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Backup/Restore" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::restore(&handler, request).await)
+                        server::erase_message(T::restore(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Backup/RestoreSecrets" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::restore_secrets(&handler, request).await)
+                        server::erase_message(
+                            T::restore_secrets(&handler, request).await,
+                        )
                     })
                 }
                 "/coffer.v1.Backup/Schedule" => {
                     call.unary(|request| async move {
-                        server::message(T::schedule(&handler, request).await)
+                        server::erase_message(T::schedule(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -5096,52 +5102,54 @@ pub mod services_server {
             match call.path() {
                 "/coffer.v1.Services/CreateService" => {
                     call.unary(|request| async move {
-                        server::message(T::create_service(&handler, request).await)
+                        server::erase_message(T::create_service(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/ListServices" => {
                     call.unary(|request| async move {
-                        server::message(T::list_services(&handler, request).await)
+                        server::erase_message(T::list_services(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/InspectService" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect_service(&handler, request).await)
+                        server::erase_message(
+                            T::inspect_service(&handler, request).await,
+                        )
                     })
                 }
                 "/coffer.v1.Services/Tasks" => {
                     call.unary(|request| async move {
-                        server::message(T::tasks(&handler, request).await)
+                        server::erase_message(T::tasks(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/Watch" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch(&handler, request).await)
+                        server::erase_stream(T::watch(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/UpdateService" => {
                     call.unary(|request| async move {
-                        server::message(T::update_service(&handler, request).await)
+                        server::erase_message(T::update_service(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/Rollback" => {
                     call.unary(|request| async move {
-                        server::message(T::rollback(&handler, request).await)
+                        server::erase_message(T::rollback(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/Kill" => {
                     call.unary(|request| async move {
-                        server::message(T::kill(&handler, request).await)
+                        server::erase_message(T::kill(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Services/Logs" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::logs(&handler, request).await)
+                        server::erase_stream(T::logs(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -5262,27 +5270,27 @@ pub mod roots_server {
             match call.path() {
                 "/coffer.v1.Roots/Rotate" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate(&handler, request).await)
+                        server::erase_message(T::rotate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Roots/Status" => {
                     call.unary(|request| async move {
-                        server::message(T::status(&handler, request).await)
+                        server::erase_message(T::status(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Roots/Watch" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch(&handler, request).await)
+                        server::erase_stream(T::watch(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Roots/Abort" => {
                     call.unary(|request| async move {
-                        server::message(T::abort(&handler, request).await)
+                        server::erase_message(T::abort(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Roots/SignBy" => {
                     call.unary(|request| async move {
-                        server::message(T::sign_by(&handler, request).await)
+                        server::erase_message(T::sign_by(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -5561,17 +5569,17 @@ pub mod acme_keys_server {
             match call.path() {
                 "/coffer.v1.AcmeKeys/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.AcmeKeys/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.AcmeKeys/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -5655,17 +5663,17 @@ pub mod acme_server {
             match call.path() {
                 "/coffer.v1.Acme/Nonce" => {
                     call.unary(|request| async move {
-                        server::message(T::nonce(&handler, request).await)
+                        server::erase_message(T::nonce(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Acme/Submit" => {
                     call.unary(|request| async move {
-                        server::message(T::submit(&handler, request).await)
+                        server::erase_message(T::submit(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Acme/Renewal" => {
                     call.unary(|request| async move {
-                        server::message(T::renewal(&handler, request).await)
+                        server::erase_message(T::renewal(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6032,17 +6040,17 @@ pub mod audit_server {
             match call.path() {
                 "/coffer.v1.Audit/Query" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::query(&handler, request).await)
+                        server::erase_stream(T::query(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Audit/Verify" => {
                     call.unary(|request| async move {
-                        server::message(T::verify(&handler, request).await)
+                        server::erase_message(T::verify(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Audit/Checkpoint" => {
                     call.unary(|request| async move {
-                        server::message(T::checkpoint(&handler, request).await)
+                        server::erase_message(T::checkpoint(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6107,7 +6115,7 @@ pub mod audit_relay_server {
             match call.path() {
                 "/coffer.v1.AuditRelay/Serve" => {
                     call.streaming(|request| async move {
-                        server::stream(T::serve(&handler, request).await)
+                        server::erase_stream(T::serve(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6191,7 +6199,7 @@ pub mod consul_status_server {
             match call.path() {
                 "/coffer.v1.ConsulStatus/Describe" => {
                     call.unary(|request| async move {
-                        server::message(T::describe(&handler, request).await)
+                        server::erase_message(T::describe(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6371,17 +6379,17 @@ pub mod catalog_server {
             match call.path() {
                 "/coffer.v1.Catalog/Services" => {
                     call.unary(|request| async move {
-                        server::message(T::services(&handler, request).await)
+                        server::erase_message(T::services(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Catalog/Instances" => {
                     call.unary(|request| async move {
-                        server::message(T::instances(&handler, request).await)
+                        server::erase_message(T::instances(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Catalog/Nodes" => {
                     call.unary(|request| async move {
-                        server::message(T::nodes(&handler, request).await)
+                        server::erase_message(T::nodes(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6732,37 +6740,37 @@ pub mod kv_server {
             match call.path() {
                 "/coffer.v1.Kv/Get" => {
                     call.unary(|request| async move {
-                        server::message(T::get(&handler, request).await)
+                        server::erase_message(T::get(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/Put" => {
                     call.unary(|request| async move {
-                        server::message(T::put(&handler, request).await)
+                        server::erase_message(T::put(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/Mark" => {
                     call.unary(|request| async move {
-                        server::message(T::mark(&handler, request).await)
+                        server::erase_message(T::mark(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/Configure" => {
                     call.unary(|request| async move {
-                        server::message(T::configure(&handler, request).await)
+                        server::erase_message(T::configure(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Kv/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -6859,22 +6867,22 @@ pub mod mounts_server {
             match call.path() {
                 "/coffer.v1.Mounts/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Mounts/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Mounts/Configure" => {
                     call.unary(|request| async move {
-                        server::message(T::configure(&handler, request).await)
+                        server::erase_message(T::configure(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Mounts/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -7046,22 +7054,22 @@ pub mod consul_kv_server {
             match call.path() {
                 "/coffer.v1.ConsulKv/Get" => {
                     call.unary(|request| async move {
-                        server::message(T::get(&handler, request).await)
+                        server::erase_message(T::get(&handler, request).await)
                     })
                 }
                 "/coffer.v1.ConsulKv/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.ConsulKv/Put" => {
                     call.unary(|request| async move {
-                        server::message(T::put(&handler, request).await)
+                        server::erase_message(T::put(&handler, request).await)
                     })
                 }
                 "/coffer.v1.ConsulKv/Delete" => {
                     call.unary(|request| async move {
-                        server::message(T::delete(&handler, request).await)
+                        server::erase_message(T::delete(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -7352,27 +7360,27 @@ pub mod requests_server {
             match call.path() {
                 "/coffer.v1.Requests/Create" => {
                     call.unary(|request| async move {
-                        server::message(T::create(&handler, request).await)
+                        server::erase_message(T::create(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Requests/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Requests/Approve" => {
                     call.unary(|request| async move {
-                        server::message(T::approve(&handler, request).await)
+                        server::erase_message(T::approve(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Requests/Deny" => {
                     call.unary(|request| async move {
-                        server::message(T::deny(&handler, request).await)
+                        server::erase_message(T::deny(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Requests/Withdraw" => {
                     call.unary(|request| async move {
-                        server::message(T::withdraw(&handler, request).await)
+                        server::erase_message(T::withdraw(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -7471,22 +7479,22 @@ pub mod policy_server {
             match call.path() {
                 "/coffer.v1.Policy/Export" => {
                     call.unary(|request| async move {
-                        server::message(T::export(&handler, request).await)
+                        server::erase_message(T::export(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Policy/Plan" => {
                     call.unary(|request| async move {
-                        server::message(T::plan(&handler, request).await)
+                        server::erase_message(T::plan(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Policy/Apply" => {
                     call.unary(|request| async move {
-                        server::message(T::apply(&handler, request).await)
+                        server::erase_message(T::apply(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Policy/Reach" => {
                     call.unary(|request| async move {
-                        server::message(T::reach(&handler, request).await)
+                        server::erase_message(T::reach(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -7631,12 +7639,12 @@ pub mod monitor_server {
             match call.path() {
                 "/coffer.v1.Monitor/Heartbeats" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::heartbeats(&handler, request).await)
+                        server::erase_stream(T::heartbeats(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Monitor/Overview" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::overview(&handler, request).await)
+                        server::erase_stream(T::overview(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8151,37 +8159,37 @@ pub mod raft_server {
             match call.path() {
                 "/coffer.v1.Raft/Vote" => {
                     call.unary(|request| async move {
-                        server::message(T::vote(&handler, request).await)
+                        server::erase_message(T::vote(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/Heartbeat" => {
                     call.unary(|request| async move {
-                        server::message(T::heartbeat(&handler, request).await)
+                        server::erase_message(T::heartbeat(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/Append" => {
                     call.streaming(|request| async move {
-                        server::stream(T::append(&handler, request).await)
+                        server::erase_stream(T::append(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/Snapshot" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::snapshot(&handler, request).await)
+                        server::erase_message(T::snapshot(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/HandOver" => {
                     call.unary(|request| async move {
-                        server::message(T::hand_over(&handler, request).await)
+                        server::erase_message(T::hand_over(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/ReadIndex" => {
                     call.unary(|request| async move {
-                        server::message(T::read_index(&handler, request).await)
+                        server::erase_message(T::read_index(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Raft/Propose" => {
                     call.unary(|request| async move {
-                        server::message(T::propose(&handler, request).await)
+                        server::erase_message(T::propose(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8386,57 +8394,57 @@ pub mod managers_server {
             match call.path() {
                 "/coffer.v1.Managers/Admit" => {
                     call.unary(|request| async move {
-                        server::message(T::admit(&handler, request).await)
+                        server::erase_message(T::admit(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/Keyring" => {
                     call.unary(|request| async move {
-                        server::message(T::keyring(&handler, request).await)
+                        server::erase_message(T::keyring(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/Renew" => {
                     call.unary(|request| async move {
-                        server::message(T::renew(&handler, request).await)
+                        server::erase_message(T::renew(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/Hello" => {
                     call.unary(|request| async move {
-                        server::message(T::hello(&handler, request).await)
+                        server::erase_message(T::hello(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/Report" => {
                     call.unary(|request| async move {
-                        server::message(T::report(&handler, request).await)
+                        server::erase_message(T::report(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/Logs" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::logs(&handler, request).await)
+                        server::erase_stream(T::logs(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/ReadAudit" => {
                     call.unary(|request| async move {
-                        server::message(T::read_audit(&handler, request).await)
+                        server::erase_message(T::read_audit(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/CheckAudit" => {
                     call.unary(|request| async move {
-                        server::message(T::check_audit(&handler, request).await)
+                        server::erase_message(T::check_audit(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/PublishAudit" => {
                     call.unary(|request| async move {
-                        server::message(T::publish_audit(&handler, request).await)
+                        server::erase_message(T::publish_audit(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/RestartTtl" => {
                     call.unary(|request| async move {
-                        server::message(T::restart_ttl(&handler, request).await)
+                        server::erase_message(T::restart_ttl(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8496,7 +8504,7 @@ pub mod peers_server {
             match call.path() {
                 "/coffer.v1.Peers/Probe" => {
                     call.unary(|request| async move {
-                        server::message(T::probe(&handler, request).await)
+                        server::erase_message(T::probe(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8617,12 +8625,12 @@ pub mod public_server {
             match call.path() {
                 "/coffer.v1.Public/Health" => {
                     call.unary(|request| async move {
-                        server::message(T::health(&handler, request).await)
+                        server::erase_message(T::health(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Public/Download" => {
                     call.unary(|request| async move {
-                        server::message(T::download(&handler, request).await)
+                        server::erase_message(T::download(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8745,22 +8753,22 @@ pub mod registrations_server {
             match call.path() {
                 "/coffer.v1.Registrations/Register" => {
                     call.unary(|request| async move {
-                        server::message(T::register(&handler, request).await)
+                        server::erase_message(T::register(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Registrations/Deregister" => {
                     call.unary(|request| async move {
-                        server::message(T::deregister(&handler, request).await)
+                        server::erase_message(T::deregister(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Registrations/UpdateCheck" => {
                     call.unary(|request| async move {
-                        server::message(T::update_check(&handler, request).await)
+                        server::erase_message(T::update_check(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Registrations/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8950,12 +8958,12 @@ pub mod rollouts_server {
             match call.path() {
                 "/coffer.v1.Rollouts/WatchSecret" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch_secret(&handler, request).await)
+                        server::erase_stream(T::watch_secret(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Rollouts/WatchConfig" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::watch_config(&handler, request).await)
+                        server::erase_stream(T::watch_config(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -9087,22 +9095,22 @@ pub mod webhook_server {
             match call.path() {
                 "/coffer.v1.Webhook/Set" => {
                     call.unary(|request| async move {
-                        server::message(T::set(&handler, request).await)
+                        server::erase_message(T::set(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Webhook/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Webhook/Test" => {
                     call.unary(|request| async move {
-                        server::message(T::test(&handler, request).await)
+                        server::erase_message(T::test(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Webhook/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -9582,32 +9590,32 @@ pub mod certs_server {
             match call.path() {
                 "/coffer.v1.Certs/Sign" => {
                     call.unary(|request| async move {
-                        server::message(T::sign(&handler, request).await)
+                        server::erase_message(T::sign(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certs/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certs/Inspect" => {
                     call.unary(|request| async move {
-                        server::message(T::inspect(&handler, request).await)
+                        server::erase_message(T::inspect(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certs/Revoke" => {
                     call.unary(|request| async move {
-                        server::message(T::revoke(&handler, request).await)
+                        server::erase_message(T::revoke(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certs/Renew" => {
                     call.unary(|request| async move {
-                        server::message(T::renew(&handler, request).await)
+                        server::erase_message(T::renew(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Certs/Tasks" => {
                     call.unary(|request| async move {
-                        server::message(T::tasks(&handler, request).await)
+                        server::erase_message(T::tasks(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -9687,17 +9695,17 @@ pub mod cert_profiles_server {
             match call.path() {
                 "/coffer.v1.CertProfiles/Put" => {
                     call.unary(|request| async move {
-                        server::message(T::put(&handler, request).await)
+                        server::erase_message(T::put(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertProfiles/List" => {
                     call.unary(|request| async move {
-                        server::message(T::list(&handler, request).await)
+                        server::erase_message(T::list(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertProfiles/Remove" => {
                     call.unary(|request| async move {
-                        server::message(T::remove(&handler, request).await)
+                        server::erase_message(T::remove(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -9805,27 +9813,27 @@ pub mod cert_authority_server {
             match call.path() {
                 "/coffer.v1.CertAuthority/Roots" => {
                     call.unary(|request| async move {
-                        server::message(T::roots(&handler, request).await)
+                        server::erase_message(T::roots(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertAuthority/Status" => {
                     call.unary(|request| async move {
-                        server::message(T::status(&handler, request).await)
+                        server::erase_message(T::status(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertAuthority/Rotate" => {
                     call.unary(|request| async move {
-                        server::message(T::rotate(&handler, request).await)
+                        server::erase_message(T::rotate(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertAuthority/Request" => {
                     call.unary(|request| async move {
-                        server::message(T::request(&handler, request).await)
+                        server::erase_message(T::request(&handler, request).await)
                     })
                 }
                 "/coffer.v1.CertAuthority/Import" => {
                     call.unary(|request| async move {
-                        server::message(T::import(&handler, request).await)
+                        server::erase_message(T::import(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),

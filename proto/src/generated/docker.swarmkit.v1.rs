@@ -294,7 +294,7 @@ pub mod ca_server {
             match call.path() {
                 "/docker.swarmkit.v1.CA/GetRootCACertificate" => {
                     call.unary(|request| async move {
-                        server::message(
+                        server::erase_message(
                             T::get_root_ca_certificate(&handler, request).await,
                         )
                     })
@@ -367,14 +367,14 @@ pub mod node_ca_server {
             match call.path() {
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate" => {
                     call.unary(|request| async move {
-                        server::message(
+                        server::erase_message(
                             T::issue_node_certificate(&handler, request).await,
                         )
                     })
                 }
                 "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus" => {
                     call.unary(|request| async move {
-                        server::message(
+                        server::erase_message(
                             T::node_certificate_status(&handler, request).await,
                         )
                     })
@@ -1248,32 +1248,38 @@ pub mod dispatcher_server {
             match call.path() {
                 "/docker.swarmkit.v1.Dispatcher/Session" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::session(&handler, request).await)
+                        server::erase_stream(T::session(&handler, request).await)
                     })
                 }
                 "/docker.swarmkit.v1.Dispatcher/Heartbeat" => {
                     call.unary(|request| async move {
-                        server::message(T::heartbeat(&handler, request).await)
+                        server::erase_message(T::heartbeat(&handler, request).await)
                     })
                 }
                 "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus" => {
                     call.unary(|request| async move {
-                        server::message(T::update_task_status(&handler, request).await)
+                        server::erase_message(
+                            T::update_task_status(&handler, request).await,
+                        )
                     })
                 }
                 "/docker.swarmkit.v1.Dispatcher/Assignments" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::assignments(&handler, request).await)
+                        server::erase_stream(T::assignments(&handler, request).await)
                     })
                 }
                 "/docker.swarmkit.v1.Dispatcher/TaskCertificate" => {
                     call.unary(|request| async move {
-                        server::message(T::task_certificate(&handler, request).await)
+                        server::erase_message(
+                            T::task_certificate(&handler, request).await,
+                        )
                     })
                 }
                 "/docker.swarmkit.v1.Dispatcher/ReportCertificates" => {
                     call.unary(|request| async move {
-                        server::message(T::report_certificates(&handler, request).await)
+                        server::erase_message(
+                            T::report_certificates(&handler, request).await,
+                        )
                     })
                 }
                 _ => call.unimplemented(),
@@ -1438,12 +1444,14 @@ pub mod log_broker_server {
             match call.path() {
                 "/docker.swarmkit.v1.LogBroker/ListenSubscriptions" => {
                     call.server_streaming(|request| async move {
-                        server::stream(T::listen_subscriptions(&handler, request).await)
+                        server::erase_stream(
+                            T::listen_subscriptions(&handler, request).await,
+                        )
                     })
                 }
                 "/docker.swarmkit.v1.LogBroker/PublishLogs" => {
                     call.client_streaming(|request| async move {
-                        server::message(T::publish_logs(&handler, request).await)
+                        server::erase_message(T::publish_logs(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
