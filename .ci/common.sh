@@ -5,7 +5,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 export CARGO_TERM_COLOR=never PATH=$PATH:$target/downloads/nextest/bin
 
 # The scripts share one build, which is lightly optimized and has the allocator of a release.
-packages=(--workspace --locked --features coffer-memory/jemalloc)
+workspace=(--workspace --locked --features coffer-memory/jemalloc)
 
 # The areas of `.ci/interop`, with the programs that each one downloads.
 areas() {
@@ -37,32 +37,35 @@ END
   .ci/sandbox --check
 }
 
+# Builds all tiers, and sets `ignored`.
 build() {
   step 'build'
   # The packaging tests also read the crates of other platforms.
   cargo fetch --locked --quiet
   cargo nextest --version >/dev/null 2>&1 ||
     cargo install --locked --root "$target/downloads/nextest" cargo-nextest@0.9.143
-  cargo test "${packages[@]}" --profile ci --no-run --quiet
+  cargo test "${workspace[@]}" --profile ci --no-run --quiet && list_ignored_tests
 }
 
-# Prints each test that `cargo test` ignores as "NAME ... ignored, REASON". With `--bench`, the
-# harness reports every test without running it.
-ignored_tests() {
-  cargo test "${packages[@]}" --profile ci --tests -- --bench --ignored 2>/dev/null |
-    sed -n 's/^test \(.* \.\.\. ignored\)/\1/p'
+# Sets `ignored` to the tests that `cargo test` ignores, as lines of "NAME ... ignored, REASON". With
+# `--bench`, the harness reports each test without running it.
+list_ignored_tests() {
+  local output
+  output=$(cargo test "${workspace[@]}" --profile ci --tests -- --bench --ignored 2>&1) ||
+    { echo "$output" >&2 && return 1; }
+  ignored=$(grep -oP '^test \K.* \.\.\. ignored.*' <<<"$output")
 }
 
 # Prints a nextest filter for the tests whose reason ends with "run .ci/" and this regular expression.
 tests_of() {
-  ignored_tests | sed -nE "s#^(\S+) .*: run \.ci/($1)\$#test(=\1) or#p" | tr '\n' ' '
+  sed -nE "s#^(\S+) .*: run \.ci/($1)\$#test(=\1) or#p" <<<"$ignored" | tr '\n' ' '
   echo 'none()'
 }
 
 # Runs the tests that match a nextest filter, and then lists the slowest.
 run_tests() {
   local log=$target/ci/last-run.log status=0
-  .ci/sandbox cargo nextest run "${packages[@]}" --cargo-profile ci --offline --run-ignored all \
+  .ci/sandbox cargo nextest run "${workspace[@]}" --cargo-profile ci --offline --run-ignored all \
     --hide-progress-bar --filterset "$1" 2>&1 | tee "$log" || status=$?
   step 'the twenty slowest tests'
   sed -nE 's/^ +(PASS|LEAK|FAIL) \[ *([0-9]+)\.[0-9]+s\] +(\([ 0-9/]+\) )?/\2 s  /p' "$log" |

@@ -7,6 +7,10 @@ on:
       command:
         required: true
         type: string
+      artifact:
+        description: The name under which a failed run keeps its logs.
+        default: failure
+        type: string
       minutes:
         required: true
         type: number
@@ -46,3 +50,10 @@ jobs:
         env:
           COMMAND: ${{ inputs.command }}
         run: bash -ec "$COMMAND"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ inputs.artifact }}
+          path: |
+            target/ci/last-run.log
+            target/failures

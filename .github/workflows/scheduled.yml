@@ -26,6 +26,7 @@ jobs:
     uses: ./.github/workflows/debian.yml
     with:
       command: ${{ matrix.command }}
+      artifact: failure-${{ strategy.job-index }}
       minutes: 300
 
   advisories:

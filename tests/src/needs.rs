@@ -17,26 +17,26 @@ pub fn runs_ignored_tests() -> bool {
 
 /// Fails a test that plain `cargo test` would run, even on a machine that has `requirement`.
 #[track_caller]
-pub fn later_tier(requirement: &str) {
+pub fn ignored_by_default(requirement: &str) {
     assert!(
         runs_ignored_tests(),
-        "`cargo test` cannot rely on {requirement}; add this to the test:\n\
+        "`cargo test` cannot rely on {requirement}; move this test to a later tier, for example with\n\
          #[ignore = \"needs {requirement}: run .ci/run\"]"
     );
 }
 
 #[track_caller]
 pub fn root() {
-    later_tier("root");
+    ignored_by_default("root");
     assert!(is_root(), "this test needs root");
 }
 
-/// Checks for programs that `.ci/sandbox` provides if the host lacks them.
+/// Checks for programs on the host. `.ci/sandbox` adds the common ones if they are missing.
 #[track_caller]
 pub fn programs(names: &[&str]) {
     for name in names {
-        later_tier(name);
-        assert!(find_on_host(name).is_some(), "this test needs {name}; run it with .ci/sandbox");
+        ignored_by_default(name);
+        assert!(find_on_host(name).is_some(), "this test needs {name}");
     }
 }
 

@@ -135,7 +135,7 @@ pub fn npm(name: &str, packages: &[&str]) -> PathBuf {
 
 /// Returns the path of a program from `tests/clients`, which the scripts in `.ci` build.
 pub fn rust_client(name: &str) -> PathBuf {
-    needs::later_tier(name);
+    needs::ignored_by_default(name);
     let program = target_dir().join("clients/debug").join(name);
     assert!(program.exists(), "build this client first: tests/clients/build {name}");
     program
@@ -157,7 +157,7 @@ pub fn online(program: &Path) -> Command {
 /// Returns a directory that `script` has filled. The directory's name includes a hash of its
 /// inputs, so that changing a version downloads it again.
 fn cached(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
-    needs::later_tier(name);
+    needs::ignored_by_default(name);
     let mut hasher = DefaultHasher::new();
     (script, args, pins).hash(&mut hasher);
     let dir = downloads().join(format!("{name}-{:04x}", hasher.finish() >> 48));

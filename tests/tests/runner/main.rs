@@ -40,19 +40,28 @@ fn main() -> ExitCode {
 /// Lists, ignores or runs the tests that the arguments select, as the standard harness would.
 fn run_selected(arguments: &[String]) -> ExitCode {
     let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    let is_filter = |argument: &&String| !argument.starts_with('-') && *argument != "terse";
-    let filters: Vec<&String> = arguments.iter().filter(is_filter).collect();
+    let mut filters = Vec::new();
+    let mut skipped = Vec::new();
+    let mut rest = arguments.iter().map(String::as_str);
+    while let Some(argument) = rest.next() {
+        match argument {
+            "--skip" => skipped.extend(rest.next()),
+            "--color" | "--format" | "--test-threads" => _ = rest.next(),
+            _ if argument.starts_with('-') => {}
+            _ => filters.push(argument),
+        }
+    }
     let mut selected = [cases::CASES, reach::CASES, stops::CASES].concat();
     selected.retain(|(name, _)| {
         let matches =
-            |filter: &&String| if has("--exact") { name == filter } else { name.contains(*filter) };
-        filters.is_empty() || filters.iter().any(matches)
+            |filter: &&str| if has("--exact") { name == filter } else { name.contains(filter) };
+        (filters.is_empty() || filters.iter().any(matches)) && !skipped.iter().any(matches)
     });
     if has("--list") {
         selected.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
-    if !needs::runs_ignored_tests() {
+    if has("--bench") || !needs::runs_ignored_tests() {
         println!("\nrunning {} tests", selected.len());
         for (name, _) in &selected {
             println!("test {name} ... ignored, needs root: run .ci/run");

@@ -19,7 +19,7 @@ fn secrets_are_delivered_on_linux_6_1() {
 
 /// Runs one of this program's tests as root in a virtual machine with Linux 6.1.
 pub(crate) fn run_in_guest(test: &str) {
-    needs::later_tier("QEMU");
+    needs::ignored_by_default("QEMU");
     // The guest's root must be able to read this host's files.
     needs::root();
     let mut guest = packages::online(&binaries::source_tree().join("tests/vm/run"));

@@ -52,7 +52,6 @@ fn without_global_options(help: &str) -> String {
 }
 
 #[test]
-#[ignore = "slow: run .ci/run"]
 fn command_reference_matches_the_help() {
     let mut sections = vec![INTRODUCTION.to_owned()];
     add_sections(&["coffer"], &mut sections);

@@ -83,7 +83,7 @@ fn stuck_removed_task_does_not_block_its_node() {
 }
 
 /// This took minutes when every grant of every task iterated over all tasks. The core cannot read a
-/// clock, so that would show only in the gate's list of slow tests.
+/// clock, so `.config/nextest.toml` limits this test's time.
 #[test]
 fn canary_reaches_one_task_of_a_large_service() {
     let object = ObjectId::from_entropy([5; 17]);
