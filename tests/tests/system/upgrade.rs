@@ -30,7 +30,7 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
     let from = std::env::var_os("COFFER_UPGRADE_FROM").map(PathBuf::from);
     let is_long = from.is_some();
     let old = Build::copy("old", &from.unwrap_or_else(|| binaries::programs().to_owned()));
-    let new = Build::copy("new", &binaries::programs());
+    let new = Build::copy("new", binaries::programs());
     if is_long {
         let same = Command::new("cmp").arg("-s").args([old.cofferd(), new.cofferd()]).status();
         assert!(!same.unwrap().success(), "COFFER_UPGRADE_FROM contains this build");

@@ -1,5 +1,5 @@
 //! Generates Rust code from the `.proto` files using protox, so `protoc` is not needed. See
-//! `../src/lib.rs` for how the output is used.
+//! `src/lib.rs` for how the output is used.
 
 mod services;
 
