@@ -122,7 +122,8 @@ pub fn python_part(name: &str, package: &str, part: &str) -> PathBuf {
 /// Returns a directory with a relocatable conda-forge package.
 pub fn conda(name: &str, version: &str) -> PathBuf {
     needs::programs(&["micromamba"]);
-    let script = r#"micromamba create --yes --prefix ./env --channel conda-forge "$1=$2""#;
+    // micromamba always writes to the home directory.
+    let script = r#"HOME=$MAMBA_ROOT_PREFIX micromamba create -y -p ./env -c conda-forge "$1=$2""#;
     cached(name, script, &[name, version], "").join("env")
 }
 
@@ -177,7 +178,7 @@ fn cached(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
         {
             shell.env(variable, downloads().join("cache"));
         }
-        let output = shell.env("MAMBA_REGISTER_ENVS", "false").output().unwrap();
+        let output = shell.output().unwrap();
         let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "cannot download {name}:\n{log}");
         fs::rename(&draft, &dir).unwrap();
