@@ -94,9 +94,9 @@ const FOUND_BY: [(&str, &str); 24] = [
     ("use-checked-only-for-new-grants", "changing_a_service_requires_use_of_its_secrets"),
     ("case-folding-skipped", "access_explanations_agree_with_command_outcomes"),
     ("rights-not-rechecked-at-apply", "command_fails_if_right_is_revoked_before_apply"),
-    ("demoted-voter-rejected", "simulation_finds_planted_bugs"),
-    ("peer-key-used-too-early", "simulation_finds_planted_bugs"),
-    ("desired-role-treated-as-actual", "simulation_finds_planted_bugs"),
+    ("demoted-voter-rejected", "simulation_finds_planted_membership_bugs"),
+    ("peer-key-used-too-early", "simulation_finds_planted_membership_bugs"),
+    ("desired-role-treated-as-actual", "simulation_finds_planted_membership_bugs"),
 ];
 
 #[cfg(debug_assertions)]
