@@ -174,6 +174,7 @@ fn failure_to_lock_memory_is_logged() {
     assert!(daemon.log().contains("memory cannot be locked"), "{}", daemon.log());
     node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"value");
+    assert_eq!(daemon.log().matches("the memlock limit is used up").count(), 1);
     daemon.stop();
 }
 

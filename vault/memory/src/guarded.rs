@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ptr::NonNull;
+use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -26,14 +27,8 @@ const SLOT_BYTES_MAX: usize = 1 << 20;
 /// The number of live guarded mappings.
 static PAGES: AtomicU64 = AtomicU64::new(0);
 
-/// Bytes held by guarded pages that the kernel refused to lock.
-static UNLOCKED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-/// Returns how much guarded memory the kernel refused to lock and might therefore swap. This should
-/// be zero.
-pub fn unlocked_bytes() -> u64 {
-    UNLOCKED_BYTES.load(Ordering::Relaxed)
-}
+/// Limits the warning about pages that the kernel refused to lock to one per process.
+static UNLOCKED_WARNING: Once = Once::new();
 
 /// An error from allocating guarded memory.
 #[derive(Debug, thiserror::Error)]
@@ -159,8 +154,6 @@ struct Pages {
     /// The start of the usable bytes, one page after `map`.
     bytes: NonNull<u8>,
     locked: bool,
-    /// Whether these pages are counted in `UNLOCKED_BYTES`.
-    counted: bool,
 }
 
 // SAFETY: the pages, or each of their slots, belong to one `Guarded` and are read-only once it has
@@ -185,7 +178,7 @@ impl Pages {
         // SAFETY: `map` is longer than one page.
         let bytes = unsafe { map.add(page) };
         // If a later step fails, dropping `pages` unmaps the memory.
-        let mut pages = Self { map, map_len, bytes, locked: false, counted: false };
+        let mut pages = Self { map, map_len, bytes, locked: false };
         PAGES.fetch_add(1, Ordering::Relaxed);
         pages.open()?;
         Ok(pages)
@@ -215,8 +208,9 @@ impl Pages {
             self.locked = self.lock();
         }
         if !self.locked {
-            self.counted = true;
-            UNLOCKED_BYTES.fetch_add(as_u64(body), Ordering::Relaxed);
+            UNLOCKED_WARNING.call_once(|| {
+                tracing::warn!("the memlock limit is used up, so some keys or values might be swapped: raise it (LimitMEMLOCK=infinity in the unit) or turn swap off");
+            });
         }
         Ok(())
     }
@@ -240,9 +234,6 @@ impl Pages {
 impl Drop for Pages {
     fn drop(&mut self) {
         PAGES.fetch_sub(1, Ordering::Relaxed);
-        if self.counted {
-            UNLOCKED_BYTES.fetch_sub(as_u64(self.body()), Ordering::Relaxed);
-        }
         // SAFETY: `reserve` created the mapping with this length, and nothing refers to it anymore.
         unsafe { libc::munmap(self.map.as_ptr().cast(), self.map_len) };
     }
@@ -264,10 +255,6 @@ fn reserve(len: usize) -> io::Result<NonNull<u8>> {
         return Err(io::Error::last_os_error());
     }
     NonNull::new(map.cast()).ok_or_else(|| io::ErrorKind::OutOfMemory.into())
-}
-
-fn as_u64(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 fn page_bytes() -> usize {

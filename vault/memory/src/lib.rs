@@ -23,7 +23,7 @@ pub mod sys;
 
 pub use allocator::WipingAllocator;
 #[cfg(target_os = "linux")]
-pub use guarded::{GuardError, Guarded, unlocked_bytes};
+pub use guarded::{GuardError, Guarded};
 #[cfg(target_os = "linux")]
 pub use harden::{Hardening, Shortfall, harden};
 #[cfg(target_os = "macos")]
