@@ -347,7 +347,7 @@ impl Rotation {
                 Some(Finish { signer: self.to, dropped: self.from, is_denied })
             }
             Phase::Withdrawing => {
-                Some(Finish { signer: self.from, dropped: self.to, is_denied: false })
+                Some(Finish { signer: self.from, dropped: self.to, is_denied: true })
             }
         }
     }

@@ -157,7 +157,7 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     let finish = Finish { signer: NEW, dropped: OLD, is_denied: false };
     let done = nodes([worker(NEW, 2), worker(NEW, 2)]);
     assert_eq!(step(careful(Phase::Retiring), &done, NOW), RotationAction::Finish(finish));
-    let finish = Finish { signer: OLD, dropped: NEW, is_denied: false };
+    let finish = Finish { signer: OLD, dropped: NEW, is_denied: true };
     assert_eq!(step(careful(Phase::Withdrawing), &retired, NOW), RotationAction::Wait);
     assert_eq!(step(careful(Phase::Withdrawing), &done, NOW), RotationAction::Finish(finish));
     assert_eq!(
