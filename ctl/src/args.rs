@@ -282,6 +282,11 @@ pub(crate) enum SwarmCommand {
         #[command(flatten)]
         format: JsonArgs,
     },
+    /// Show the cluster's time, set it back after the clocks were wrong, or end a hold
+    #[command(
+        after_help = "After a jump in time or an outage of more than a day, scheduled rotations and deletions by age are on hold for 24 hours.\n\nExamples:\n  coffer swarm time\n  coffer swarm time --set-back"
+    )]
+    Time(TimeArgs),
     /// Show the unlock key, and activate it if it is pending
     #[command(after_help = "Example:\n  coffer swarm unlock-key --rotate")]
     UnlockKey {
@@ -469,6 +474,23 @@ pub(crate) fn parse(
     }
     let context = flag_source(&matches, "context", cli.context.unwrap_or_default());
     Ok((cli.command, HostSelection::new(flag_source(&matches, "host", cli.host), context)))
+}
+
+/// The arguments of `coffer swarm time`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TimeArgs {
+    /// Set the cluster's time back to the managers' clocks, after listing the credentials that will
+    /// work again
+    #[arg(long, conflicts_with_all = ["end_hold", "format"])]
+    pub(crate) set_back: bool,
+    /// Confirm that the date is right, and resume scheduled rotations and deletions by age
+    #[arg(long, conflicts_with = "format")]
+    pub(crate) end_hold: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 #[cfg(test)]

@@ -292,6 +292,14 @@ impl Client {
         self.request(self.swarm().activate_unlock_key(request)).await.map(drop)
     }
 
+    /// Returns the cluster's time, after making a change to it if one is given.
+    pub(crate) async fn time(
+        &self,
+        change: Option<v1::time_request::Change>,
+    ) -> Result<v1::TimeResponse, CallError> {
+        self.request(self.swarm().time(v1::TimeRequest { change })).await
+    }
+
     /// Waits until the managers have applied the last autolock change to their disks.
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
         let mut swarm = self.swarm();

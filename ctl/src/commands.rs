@@ -32,6 +32,7 @@ pub(crate) mod stack;
 pub(crate) mod status;
 pub(crate) mod swarm;
 pub(crate) mod tasks;
+mod time;
 mod token;
 mod version;
 pub(crate) mod versioned;
@@ -152,6 +153,7 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
             lock::unlock_key(host, rotate, quiet, format).await
         }
         SwarmCommand::Api { ca, format } => api_port::show(host, ca, format).await,
+        SwarmCommand::Time(args) => time::run(host, args).await,
         SwarmCommand::Unlock => lock::unlock(host).await,
         SwarmCommand::Ca(args) => ca::run(host, args).await,
         SwarmCommand::RotateKeys { detach } => keys::rotate(host, detach).await,

@@ -52,7 +52,7 @@ pub(crate) const POLL_EVERY: Duration = Duration::from_millis(100);
 /// plus a 20 s wait for the other managers.
 pub(crate) const ROLE_CHANGE_DEADLINE: Duration = Duration::from_mins(1);
 
-/// The timeout for joining, during which a new manager also copies the cluster's data.
+/// The timeout for joining or promotion, during which a new manager also copies the cluster's data.
 pub(crate) const JOIN_DEADLINE: Duration =
     ROLE_CHANGE_DEADLINE.saturating_add(coffer_core::limits::JOIN_COPY_TIMEOUT);
 

@@ -194,7 +194,7 @@ pub fn parse_response(
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
         return Err(CaResponseError::Lifetime { left_secs });
     }
-    if renewal::due(&claim, 0) <= now_secs {
+    if renewal::due(&claim, 0, now_secs) <= now_secs {
         return Err(CaResponseError::Due);
     }
     Ok(pem::format(pem::CERTIFICATE, &der))

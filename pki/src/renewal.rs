@@ -15,8 +15,12 @@ pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
     issued_secs.saturating_add(u64::try_from(after).unwrap_or(u64::MAX))
 }
 
-/// Returns the renewal time for a node certificate.
-pub fn due(claim: &Claim, draw: u32) -> u64 {
+/// Returns the renewal time for a node certificate. One that is not valid yet is due at once,
+/// because it was issued by a clock that has since been set back.
+pub fn due(claim: &Claim, draw: u32, now_secs: u64) -> u64 {
+    if now_secs < claim.not_before_secs {
+        return now_secs;
+    }
     renew_at(claim.issued_secs().min(claim.not_after_secs), claim.not_after_secs, draw)
 }
 
@@ -34,8 +38,25 @@ mod tests {
             let (cluster, node) = ("c".to_owned(), "n".to_owned());
             let (role, key) = (Role::Worker, KeyDigest::from_bytes([1; 32]));
             let claim = Claim { cluster, node, role, key, not_before_secs, not_after_secs };
-            assert_eq!(due(&claim, 0), expected, "{not_before_secs} {not_after_secs}");
+            assert_eq!(
+                due(&claim, 0, not_before_secs),
+                expected,
+                "{not_before_secs} {not_after_secs}"
+            );
         }
+    }
+
+    #[test]
+    fn certificate_that_is_not_valid_yet_is_due_at_once() {
+        let claim = Claim {
+            cluster: "c".to_owned(),
+            node: "n".to_owned(),
+            role: Role::Worker,
+            key: KeyDigest::from_bytes([1; 32]),
+            not_before_secs: 5_000,
+            not_after_secs: 9_600,
+        };
+        assert_eq!(due(&claim, 0, 4_999), 4_999);
     }
 
     #[test]

@@ -43,3 +43,11 @@ pub fn now(node: &Node) -> f64 {
             .expect("the timestamp fits in u32 until 2106"),
     ) + offset
 }
+
+/// Returns nodes that can form a cluster, and whose clocks `step` controls.
+pub fn nodes<const COUNT: usize>() -> [Node; COUNT] {
+    crate::cluster::nodes::<COUNT>().map(|node| {
+        let environment = environment(&node);
+        node.with_environment(environment)
+    })
+}

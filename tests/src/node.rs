@@ -123,6 +123,20 @@ impl Node {
         self.scratch.path("state")
     }
 
+    /// Copies a stopped node's state directory, like a snapshot of its virtual machine.
+    pub fn copy_disk(&self) -> PathBuf {
+        let copy = self.scratch().path("disk-copy");
+        let status = Command::new("cp").arg("-a").args([&self.state_dir(), &copy]).status();
+        assert!(status.is_ok_and(|status| status.success()), "cannot copy the state directory");
+        copy
+    }
+
+    /// Replaces a stopped node's state directory with a copy from `copy_disk`.
+    pub fn restore_disk(&self, copy: &Path) {
+        fs::remove_dir_all(self.state_dir()).expect("the state directory exists");
+        fs::rename(copy, self.state_dir()).expect("the copy exists");
+    }
+
     pub fn run_dir(&self) -> PathBuf {
         self.scratch.path("run")
     }

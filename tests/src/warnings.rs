@@ -48,6 +48,10 @@ const SCHEDULES: &str = "troubled_schedules_are_reported_and_counted";
 const DEAD_WORKER: &str = "dead_worker_and_its_secret_holders_are_reported";
 const SERVICES: &str = "crashing_and_underreplicated_services_are_reported";
 
+const JUMP: &str = "jump_of_all_clocks_is_undone_by_setting_time_back";
+const CUT_OFF: &str = "expired_certificate_on_a_cut_off_worker_is_reported";
+const DIFFERS: &str = "manager_with_different_data_is_reported_and_keeps_serving";
+
 const CLIENTS: &str = "tls_api_reloads_its_ca_and_rejects_server_certificates";
 
 pub const WARNINGS: &[Warning] = &[
@@ -69,6 +73,27 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("the signing CA for workloads {when}", &[], WORKLOAD_CA),
     other("a new root for workloads has been waiting for over a day", &[], WORKLOAD_CA),
+    other("these may still be running with an expired certificate", &[], CUT_OFF),
+    other("these services or volumes hold an expired certificate on this node", &[], CUT_OFF),
+    urgent("the cluster's time is {offset} {direction} the managers' clocks", &[], JUMP),
+    other("so scheduled rotations and deletions by age are on hold", &[], JUMP),
+    urgent(
+        "manager {name} has stopped serving",
+        &[],
+        "manager_stops_when_a_restored_disk_loses_its_writes",
+    ),
+    urgent("the data of manager {name} differs", &[], DIFFERS),
+    urgent("have different data at log index {index}, and no majority agrees", &[], DIFFERS),
+    urgent(
+        "this manager has to rejoin",
+        &["CofferLeftBehind"],
+        "manager_restored_to_an_old_key_is_told_to_rejoin",
+    ),
+    urgent(
+        "manager {name} responds, but is not catching up",
+        &[],
+        "voter_that_cannot_store_a_snapshot_is_reported",
+    ),
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
     urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),

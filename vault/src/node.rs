@@ -33,10 +33,10 @@ use coffer_manager::client::audit::Relay;
 use coffer_manager::controllers::audit_heads::AuditHeads;
 use coffer_manager::controllers::backup_schedule::BackupSchedule;
 use coffer_manager::controllers::certificate_renewal::CertificateRenewal;
-use coffer_manager::controllers::clock_skew::ClockSkew;
 use coffer_manager::controllers::feature_level::FeatureLevel;
 use coffer_manager::controllers::join_token_rotation::JoinTokenRotation;
 use coffer_manager::controllers::peer_key_rotation::PeerKeyRotation;
+use coffer_manager::controllers::peer_poll::PeerPoll;
 use coffer_manager::controllers::raft_membership::RaftMembership;
 use coffer_manager::controllers::root_rotation::RootRotation;
 use coffer_manager::controllers::scheduler::Scheduler;
@@ -44,6 +44,7 @@ use coffer_manager::controllers::secret_drivers::SecretDrivers;
 use coffer_manager::controllers::secret_rollout::SecretRollout;
 use coffer_manager::controllers::secret_rotation::SecretRotation;
 use coffer_manager::controllers::stored_certificates::StoredCertificates;
+use coffer_manager::controllers::timekeeper::Timekeeper;
 use coffer_manager::controllers::trash_expiry::TrashExpiry;
 use coffer_manager::controllers::workload_ca::WorkloadCa;
 use coffer_manager::controllers::{self, data_key_rotation, manager_address};
@@ -362,14 +363,15 @@ impl Daemon {
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(WorkloadCa::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(WorkloadCa, Arc::clone(&manager)));
         tokio::spawn(controllers::run(TrashExpiry, Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
         tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
-        tokio::spawn(controllers::run(ClockSkew, Arc::clone(&manager)));
+        tokio::spawn(controllers::run(PeerPoll::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(Timekeeper::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(&manager)));
         tokio::spawn(node_sessions::maintain_sessions(Arc::clone(&manager)));
         tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
@@ -402,6 +404,11 @@ impl Daemon {
     pub fn manager(&self) -> Result<Arc<Manager>, CallError> {
         let manager = self.manager.read();
         manager.clone().ok_or_else(|| self.no_manager())
+    }
+
+    /// Returns the manager's wall time, or this machine's if there is no manager.
+    pub(crate) fn wall_time(&self) -> Timestamp {
+        self.manager().map_or_else(|_| coffer_os::clock::now(), |manager| manager.wall_time())
     }
 
     /// Fails if this node is already in a cluster, even a locked one.

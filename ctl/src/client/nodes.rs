@@ -102,7 +102,7 @@ impl Client {
             // display.
             self.has_warned.store(true, Ordering::Relaxed);
         }
-        self.request_within(ROLE_CHANGE_DEADLINE, self.nodes_client().update(request)).await?;
+        self.request_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
         Ok(())
     }
 

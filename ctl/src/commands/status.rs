@@ -64,10 +64,11 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
         return [locked, status.warnings.clone()].concat();
     }
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
-        return urgent(
+        let disconnected = urgent(
             "this node cannot reach any manager; cofferd will keep retrying",
             "check the network and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the swarm and join again",
         );
+        return [disconnected, status.warnings.clone()].concat();
     }
     status.warnings.clone()
 }

@@ -222,6 +222,10 @@ impl Swarm for FakeService {
         answer(v1::ApiPortResponse::default())
     }
 
+    async fn time(&self, _: Request<v1::TimeRequest>) -> RpcResult<v1::TimeResponse> {
+        answer(v1::TimeResponse::default())
+    }
+
     async fn await_lock(
         &self,
         _: Request<v1::AwaitLockRequest>,

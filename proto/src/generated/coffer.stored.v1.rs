@@ -59,6 +59,9 @@ pub struct Command {
     /// An optional 16-byte request ID.
     #[prost(bytes = "vec", tag = "2")]
     pub request: ::prost::alloc::vec::Vec<u8>,
+    /// How often the cluster's time had been set back when `at` was taken.
+    #[prost(uint32, tag = "5")]
+    pub era: u32,
     #[prost(message, optional, tag = "3")]
     pub actor: ::core::option::Option<Actor>,
     /// The feature level required to apply the command. Defaults to 1.
@@ -66,7 +69,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165, 450"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165, 450, 480, 481, 482"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -201,6 +204,13 @@ pub mod command {
         Acme(super::AcmeAction),
         #[prost(message, tag = "450")]
         Registration(super::RegistrationAction),
+        #[prost(message, tag = "480")]
+        Tick(super::Tick),
+        /// The time to set the cluster back to.
+        #[prost(uint64, tag = "481")]
+        SetTimeBack(u64),
+        #[prost(bool, tag = "482")]
+        EndHold(bool),
     }
 }
 /// The caller that requested a command. Absent for the daemon's own commands.
@@ -297,8 +307,8 @@ pub struct SecretRotation {
     /// Absent for root.
     #[prost(string, optional, tag = "2")]
     pub author: ::core::option::Option<::prost::alloc::string::String>,
-    #[prost(bool, tag = "3")]
-    pub is_paused: bool,
+    #[prost(uint64, optional, tag = "3")]
+    pub paused_index: ::core::option::Option<u64>,
     #[prost(uint64, tag = "4")]
     pub rounds: u64,
     #[prost(uint64, optional, tag = "5")]
@@ -3149,7 +3159,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3214,6 +3224,11 @@ pub mod snapshot_record {
         Acme(super::AcmePart),
         #[prost(message, tag = "450")]
         Registration(super::Registration),
+        #[prost(message, tag = "480")]
+        Gap(super::Gap),
+        /// An expiry that was set before the preceding gap, and lies beyond it.
+        #[prost(uint64, tag = "481")]
+        ExpiryBeforeGap(u64),
     }
 }
 /// The subject that started an object's running canary.
@@ -3279,6 +3294,38 @@ pub struct SnapshotStart {
     /// needed.
     #[prost(uint64, tag = "13")]
     pub root_rotation: u64,
+    #[prost(uint32, tag = "14")]
+    pub era: u32,
+    /// Whether the cluster's time was ahead of the managers' clocks at the last tick.
+    #[prost(bool, tag = "15")]
+    pub is_ahead: bool,
+    #[prost(message, optional, tag = "16")]
+    pub hold: ::core::option::Option<Hold>,
+}
+/// An entry that shows that the cluster is running.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tick {
+    /// How far the cluster's time is ahead of the median clock.
+    #[prost(uint64, tag = "1")]
+    pub lead_ns: u64,
+    #[prost(bool, tag = "2")]
+    pub compares_states: bool,
+}
+/// A period in which nothing is deleted because of its age.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hold {
+    #[prost(uint64, tag = "1")]
+    pub since: u64,
+    #[prost(uint64, tag = "2")]
+    pub left_ns: u64,
+}
+/// A jump in the cluster's time, or an outage.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gap {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {

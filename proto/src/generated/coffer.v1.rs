@@ -1304,6 +1304,52 @@ pub struct UnlockRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimeRequest {
+    #[prost(oneof = "time_request::Change", tags = "1, 2")]
+    pub change: ::core::option::Option<time_request::Change>,
+}
+/// Nested message and enum types in `TimeRequest`.
+pub mod time_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Sets the cluster's time back to the managers' clocks, provided that they are within an hour of
+        /// this value of `TimeResponse.clocks`, which the caller has seen.
+        #[prost(int64, tag = "1")]
+        SetBack(i64),
+        #[prost(bool, tag = "2")]
+        EndHold(bool),
+    }
+}
+/// All times are in nanoseconds since the Unix epoch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TimeResponse {
+    #[prost(int64, tag = "1")]
+    pub now: i64,
+    /// The median of the voters' clocks.
+    #[prost(int64, tag = "2")]
+    pub clocks: i64,
+    /// Whether `now` is far enough ahead of `clocks` to be set back.
+    #[prost(bool, tag = "3")]
+    pub is_ahead: bool,
+    /// During a hold, the last time that is not in doubt.
+    #[prost(int64, optional, tag = "4")]
+    pub hold_since: ::core::option::Option<i64>,
+    #[prost(uint64, tag = "5")]
+    pub hold_left_secs: u64,
+    /// Up to 1,000 of the expired credentials that would work again if the time were set back.
+    #[prost(message, repeated, tag = "6")]
+    pub revived: ::prost::alloc::vec::Vec<RevivedCredential>,
+    #[prost(uint64, tag = "7")]
+    pub revived_count: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevivedCredential {
+    #[prost(string, tag = "1")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub expires_at: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockResponse {
@@ -3471,6 +3517,14 @@ pub mod swarm_client {
             let path = PathAndQuery::from_static("/coffer.v1.Swarm/Status");
             client::unary(&mut self.0, path, request.into_request()).await
         }
+        /// Returns the cluster's time, after setting it back or ending a hold if that is requested.
+        pub async fn time(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TimeRequest>,
+        ) -> Reply<super::TimeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Swarm/Time");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
         /// Changes cluster-wide settings.
         pub async fn update(
             &mut self,
@@ -3597,6 +3651,11 @@ pub mod swarm_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> impl Future<Output = Reply<super::StatusResponse>> + Send;
+        /// Returns the cluster's time, after setting it back or ending a hold if that is requested.
+        fn time(
+            &self,
+            request: tonic::Request<super::TimeRequest>,
+        ) -> impl Future<Output = Reply<super::TimeResponse>> + Send;
         /// Changes cluster-wide settings.
         fn update(
             &self,
@@ -3694,6 +3753,11 @@ pub mod swarm_server {
                 "/coffer.v1.Swarm/Status" => {
                     call.unary(|request| async move {
                         server::erase_message(T::status(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Swarm/Time" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::time(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Swarm/Update" => {
@@ -7903,6 +7967,9 @@ pub struct ProbeRequest {
     pub node_id: ::prost::alloc::string::String,
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The caller's clock, in nanoseconds since the Unix epoch.
+    #[prost(uint64, tag = "6")]
+    pub clock: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProbeResponse {
@@ -7927,6 +7994,12 @@ pub struct ProbeResponse {
     /// The subset of `removed` whose node records were also deleted.
     #[prost(uint64, repeated, tag = "8")]
     pub deleted: ::prost::alloc::vec::Vec<u64>,
+    /// This manager's clock, in nanoseconds since the Unix epoch.
+    #[prost(uint64, tag = "9")]
+    pub clock: u64,
+    /// Whether the caller names a member, but its key is neither that member's nor a newer one.
+    #[prost(bool, tag = "10")]
+    pub is_key_old: bool,
 }
 /// The members of a committed Raft membership, with their peer keys.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7965,6 +8038,22 @@ pub struct ReportResponse {
     /// Whether that command would not unlock the disk.
     #[prost(bool, tag = "351")]
     pub has_unlock_trouble: bool,
+    /// Whether this manager has stopped because its log conflicts with the leader's.
+    #[prost(bool, tag = "7")]
+    pub has_conflict: bool,
+    /// The latest digests of this manager's state.
+    #[prost(message, repeated, tag = "8")]
+    pub digests: ::prost::alloc::vec::Vec<StateDigest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateDigest {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// The version of cofferd that computed the digest.
+    #[prost(string, tag = "2")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", tag = "3")]
+    pub digest: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowerState {
@@ -7975,6 +8064,9 @@ pub struct FollowerState {
     pub matched: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
     pub silent_ms: ::core::option::Option<u64>,
+    /// How long the follower has received nothing new. Absent if it is not behind.
+    #[prost(uint64, optional, tag = "4")]
+    pub stuck_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckAuditRequest {
@@ -8020,6 +8112,19 @@ pub struct HelloResponse {
     /// authenticate with any of them.
     #[prost(bytes = "vec", repeated, tag = "40")]
     pub served_keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The facts that decide whether this manager would be a better leader.
+    #[prost(bool, tag = "4")]
+    pub has_responsive_disk: bool,
+    #[prost(bool, tag = "5")]
+    pub has_free_space: bool,
+    #[prost(bool, tag = "6")]
+    pub has_agreed_clock: bool,
+    /// Whether this manager has begun a digest of its state since it started.
+    #[prost(bool, tag = "7")]
+    pub has_compared: bool,
+    /// Whether this manager has stopped because its log conflicts with the leader's.
+    #[prost(bool, tag = "8")]
+    pub has_conflict: bool,
 }
 pub mod raft_client {
     use tonic::codegen::http::uri::PathAndQuery;

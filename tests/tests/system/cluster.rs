@@ -11,7 +11,7 @@ mod leaders;
 mod learner;
 mod members;
 mod moved;
-mod offline;
+pub(crate) mod offline;
 mod old_root_key;
 mod outages;
 mod reenrollment;

@@ -1,10 +1,14 @@
 //! The daemon's handle to its agent. The agent lives as long as the node is in a cluster. A
 //! promotion or demotion only replaces its role handle, so tasks keep running.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use coffer_os::side_runtime::SideRuntime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::certificates::CertificateClient;
 use super::{AgentSetup, HandedOverTask, RoleHandle};
 
 /// A running agent.
@@ -12,6 +16,7 @@ pub struct AgentHandle {
     role: watch::Sender<Option<RoleHandle>>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
+    certificates: Arc<CertificateClient>,
 }
 
 impl AgentHandle {
@@ -25,8 +30,14 @@ impl AgentHandle {
         let node_id = role.node_id();
         let (role, roles) = watch::channel(Some(role));
         let (stop, stopped) = watch::channel(false);
-        let task = runtime.spawn(super::serve(node_id, roles, setup, held, stopped));
-        Self { role, stop, task }
+        let certificates = Arc::new(CertificateClient::new(roles.clone()));
+        let serving = super::serve(node_id, roles, Arc::clone(&certificates), setup, held, stopped);
+        Self { role, stop, task: runtime.spawn(serving), certificates }
+    }
+
+    /// Returns the services and volumes that hold an expired certificate on this node.
+    pub fn expired_certificates(&self) -> BTreeSet<String> {
+        self.certificates.expired()
     }
 
     /// Replaces the role handle. While there is none, reports are queued.

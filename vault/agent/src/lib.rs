@@ -112,6 +112,7 @@ struct Agent {
 async fn serve(
     node_id: NodeId,
     mut roles: RoleReceiver,
+    certificates: Arc<CertificateClient>,
     setup: AgentSetup,
     held: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
@@ -131,7 +132,6 @@ async fn serve(
             held.iter().map(|task| task.id),
         )
     });
-    let certificates = Arc::new(CertificateClient::new(roles.clone()));
     let mut certificate_reports = Box::pin(certificates.forward_reports());
     let mut agent = Agent {
         certificates: Arc::clone(&certificates),

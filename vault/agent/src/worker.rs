@@ -434,8 +434,10 @@ pub async fn keep_managers(worker: &Worker) {
 pub async fn keep_certificate(worker: &Worker) {
     let draw = u32::from_le_bytes(entropy::random());
     loop {
-        let due = worker.claim().map_or(0, |claim| coffer_pki::renewal::due(&claim, draw));
-        let left = Duration::from_secs(due.saturating_sub(clock::now().secs()));
+        let now_secs = clock::now().secs();
+        let due =
+            worker.claim().map_or(0, |claim| coffer_pki::renewal::due(&claim, draw, now_secs));
+        let left = Duration::from_secs(due.saturating_sub(now_secs));
         let is_wanted = if left.is_zero() {
             true
         } else {

@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use coffer_core::access::Caller;
@@ -35,6 +36,7 @@ use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Actor, Outcome};
+use coffer_core::time::Timestamp;
 use coffer_os::{counted_as, fail_stop, simulation};
 use coffer_pki::issued::Record as Issued;
 use coffer_storage::log::{self, Fault, LogError, LogKey};
@@ -165,6 +167,14 @@ impl Audit {
         };
         let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
         Ok(Self(Some(Arc::new(Shared { waiting, thread, opened, pulses, keep_secs }))))
+    }
+
+    /// Sets the time against which the age of records is measured. The local clock is never used
+    /// for this, so no record expires before the first call.
+    pub fn set_trusted_time(&self, now: Timestamp) {
+        if let Some(shared) = &self.0 {
+            shared.waiting.trusted_secs.store(now.secs(), Ordering::Relaxed);
+        }
     }
 
     /// Returns the logs if they have been loaded.

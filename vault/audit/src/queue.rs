@@ -2,6 +2,7 @@
 //! thread is woken once per batch.
 
 use std::io;
+use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(super) struct QueueClosed;
 /// The queue shared by callers and the writer thread.
 #[derive(Default)]
 pub(super) struct RecordQueue {
+    /// The Unix time against which the writer measures the age of records.
+    pub trusted_secs: AtomicU64,
     pending: Mutex<QueueState>,
     /// Wakes the writer thread when there is work.
     work: Condvar,
@@ -124,7 +127,7 @@ impl RecordQueue {
 
     /// Waits for work, gives a batch time to accumulate, and returns it.
     pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
-        let Self { pending, work, room } = self;
+        let Self { pending, work, room, trusted_secs: _ } = self;
         let mut pending = pending.lock();
         work.wait_while_for(&mut pending, |p| p.is_idle(), idle_max);
         work.wait_while_for(&mut pending, |p| !p.is_urgent(), FLUSH_INTERVAL);

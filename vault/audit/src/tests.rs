@@ -317,6 +317,10 @@ fn expired_records_are_dropped_except_the_newest() {
         Record { at, ..change(index) }
     };
     open(&folder).record_applied((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
+    let audit = open(&folder);
+    assert_eq!(held(&audit, Log::Changes).len(), 5, "the local clock expires nothing");
+    audit.set_trusted_time(clock::now());
+    drop(audit);
     let changes = held(&open(&folder), Log::Changes);
     assert_eq!(changes.iter().map(|one| one.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
     assert_eq!(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -101,7 +102,8 @@ impl WriterThread {
 
     fn expire(&mut self, log: Log) {
         let (keep_secs, bytes) = (self.settings.keep_secs, size_limit(log, &self.settings));
-        let oldest_secs = clock::now().secs().saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
+        let now_secs = self.running.waiting.trusted_secs.load(Ordering::Relaxed);
+        let oldest_secs = now_secs.saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
         self.drop_records(log, log.of(&self.writers).older_than(oldest_secs), || {
             format!("older than {} days", keep_secs / DAY_SECS)
         });

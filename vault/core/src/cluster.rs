@@ -4,6 +4,7 @@ pub mod api_port;
 pub mod backups;
 pub mod certificate_log;
 pub mod clocks;
+pub mod hold;
 pub mod join_token;
 pub mod pending_actions;
 pub mod recovery;

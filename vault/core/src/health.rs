@@ -2,9 +2,11 @@
 
 mod certificates;
 mod delivery;
+mod divergence;
 mod expiry;
 mod raft;
 mod rotation;
+mod time;
 pub mod timeline;
 mod topic;
 pub mod unlock;
@@ -32,6 +34,9 @@ use crate::time::Timestamp;
 use crate::time::approximate;
 use crate::webhook::DeliveryStatus;
 
+pub use certificates::expired_here;
+pub use divergence::StateDigest;
+pub use time::TimeFacts;
 pub use topic::Topic;
 pub(crate) use webhook::leaderless_warnings;
 
@@ -53,6 +58,13 @@ pub struct ManagerFacts {
     pub matched: Option<u64>,
     /// The time since this manager last responded. Known only on the leader.
     pub silent_ms: Option<u64>,
+    /// How long this manager has been behind without receiving anything new. Known only on the
+    /// leader.
+    pub stuck_ms: Option<u64>,
+    /// Whether this manager has stopped because its log conflicts with the leader's.
+    pub has_conflict: bool,
+    /// The latest digests of this manager's state.
+    pub digests: Vec<StateDigest>,
     /// Whether this manager just failed to respond to a call from the reporting manager.
     pub has_missed_call: bool,
     pub certificate_expiry_secs: u64,
@@ -92,7 +104,11 @@ impl ManagerFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Facts {
+    /// The time for the dates in certificates.
     pub now_secs: u64,
+    pub time: TimeFacts,
+    /// The log index at which the reporting manager conflicts with the leader, if it does.
+    pub conflict_index: Option<u64>,
     /// The reporting manager's hostname.
     pub hostname: String,
     pub has_leader: bool,
@@ -200,6 +216,8 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     unlock::missing_commands(facts, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);
+    time::warn(&facts.time, &mut all);
+    divergence::states(facts, &mut all);
     backups(facts, &mut all);
     webhook::warn(facts, &mut all);
     audit(facts, &mut all);
@@ -224,6 +242,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
 pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     resources(facts, &mut all);
+    divergence::conflict(facts, &mut all);
     forged(facts, &mut all);
     unlock::own_command(facts, &mut all);
     audit_sinks(facts, &mut all);
@@ -346,12 +365,12 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
 }
 
 fn backups(facts: &Facts, all: &mut Vec<Warning>) {
-    let now = Timestamp::from_nanos(facts.now_secs.saturating_mul(1_000_000_000));
+    let now = facts.time.now;
     let host = |id: NodeId| {
         let known = facts.managers.iter().find(|one| one.node == Some(id));
         known.map_or_else(|| id.to_string(), |one| one.hostname.clone())
     };
-    let age_secs = facts.now_secs.saturating_sub(facts.founded_secs);
+    let age_secs = now.secs().saturating_sub(facts.founded_secs);
     if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
         all.push(warning(
             false,
@@ -382,7 +401,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
 /// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
 /// still works and an operator has no way to clear them.
 fn audit(facts: &Facts, all: &mut Vec<Warning>) {
-    for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs)) {
+    for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.time.now.secs())) {
         let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);
         let hint = match loss {
             Loss::Dropped(_) => {

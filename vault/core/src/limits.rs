@@ -291,15 +291,26 @@ pub const LAG_WARN_SECS: u64 = 60;
 pub const HOLDERS_SHOWN_MAX: usize = 1_000;
 /// The maximum stored length of a task's last error.
 pub const TASK_ERROR_BYTES_MAX: usize = 1_024;
-/// How far a timestamp may run ahead of real elapsed time. NTP keeps both clock offsets and single
-/// adjustments below this.
+/// How far a manager's clock may be from the majority's and still supply timestamps. NTP keeps both
+/// clock offsets and single adjustments below this.
 pub const STAMP_AHEAD_NS: u64 = 5_000_000_000;
 /// In a cluster with one manager, how long a clock jump must persist before timestamps follow it.
 /// The delay filters out wrong adjustments that are quickly corrected.
 pub const CLOCK_JUMP_SETTLE_NS: u64 = 10_000_000_000;
-/// How far the clock may be ahead of the last timestamp at startup before it is reported as wrong.
-/// More than a year of downtime is implausible.
-pub const STARTUP_CLOCK_GAP_NS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000_000;
+/// How far a clock, or the cluster's time, must be from the median clock to count as wrong.
+pub const CLOCK_WRONG_NS: u64 = 60_000_000_000;
+/// The longest jump or outage that does not start a hold, and the running time that a hold lasts.
+pub const HOLD_NS: u64 = 86_400_000_000_000;
+/// How often the leader writes a timestamp to the log during a hold, which counts its running time.
+pub const HOLD_TICK_NS: u64 = 60_000_000_000;
+/// How often the managers compare their states. The same log entry shows that an idle cluster was
+/// running.
+pub const COMPARE_INTERVAL_NS: u64 = 3_000_000_000_000;
+/// The earliest time that the cluster can be set back to: the start of 2025. A clock that shows an
+/// earlier date is certainly wrong.
+pub const CLOCK_EARLIEST_SECS: u64 = 1_735_689_600;
+/// The maximum number of credentials listed before the cluster's time is set back.
+pub const REVIVED_LISTED_MAX: usize = 1_000;
 /// The timeout for connecting to another node. A slower network is unusable for Raft anyway.
 pub const DIAL_MS_MAX: u64 = 2_000;
 /// How long a reconnecting node waits for each manager to send its list of managers. Without this
@@ -351,6 +362,12 @@ pub const TOKEN_TTL_SECS_MAX: u64 = 3_650 * 86_400;
 /// How many log entries a new manager may lag behind the leader when it becomes a voter. It can
 /// catch up on this many entries almost instantly.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
+/// How long a manager that is behind may receive nothing new before it counts as stuck.
+pub const STUCK_MS: u64 = 20_000;
+/// The minimum time between two handovers by which a leader tries to find a fitter one.
+pub const HANDOVER_INTERVAL: Duration = Duration::from_mins(10);
+/// How long a promoted node may be silent while its unlock command encrypts and decrypts the key.
+pub const ENROLLMENT_SILENCE: Duration = Duration::from_secs(80);
 /// The maximum length of a node's self-reported hostname or version.
 pub const HOST_BYTES_MAX: usize = 255;
 /// The maximum number of authenticated node connections on the node port, enough for a thousand
@@ -504,7 +521,7 @@ pub const BACKUP_LATE_SECS: u64 = 600;
 /// exceeds the limits.
 pub const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a clock measurement stays valid.
-pub const CLOCK_OFFSET_TTL: Duration = Duration::from_secs(30);
+pub const CLOCK_READING_TTL_NS: u64 = 30_000_000_000;
 /// The clock offset that triggers a warning. NTP stays far below this.
 pub const CLOCK_WARN_NS: u64 = 1_000_000_000;
 /// The clock offset at which the warning becomes urgent. It is twice `STAMP_AHEAD_NS`. Much larger
@@ -515,9 +532,6 @@ pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
 pub const RENEW_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 /// The delay before retrying a certificate renewal that failed or had to be postponed.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
-/// How far a manager's clock may be ahead of the other managers' clocks when it issues a
-/// certificate. This is half the amount by which certificates are backdated.
-pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
 /// The maximum clock offset, in either direction, between a joining node and the manager it
 /// contacts. This is half the amount by which certificates are backdated.
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;

@@ -16,10 +16,12 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use crate::access::RefusalKind;
 use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
 use crate::catalog::registration::Registrations;
 use crate::cluster::Cluster;
+use crate::cluster::hold::TimeHistory;
 use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::settings::SettingsChange;
 use crate::id::{NodeId, ObjectId, ServiceId};
@@ -81,6 +83,7 @@ mod spread;
 mod standby;
 mod stopping;
 mod tasks;
+mod time;
 mod tokens;
 mod transfer;
 mod trash;
@@ -102,6 +105,8 @@ pub use rotation::DueStep;
 pub use secrets::Values;
 pub use spread::{Recipient, RecipientGroup, RecipientStatus};
 pub use tasks::Tasks;
+pub(crate) use time::ExpiryMap;
+pub use time::Revived;
 pub use tokens::Tokens;
 pub use transfer::Transfer;
 use volumes::VolumeReports;
@@ -112,8 +117,9 @@ pub use workload::{
 /// The cluster state that Raft replicates to every manager.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// The latest timestamp of any applied entry. Never goes backward.
+    /// The latest timestamp of any applied entry. It goes backward only when a new era begins.
     clock: Timestamp,
+    time: TimeHistory,
     /// The index of the last applied entry.
     index: u64,
     /// The index of the last entry that changed a node, service or task. The scheduler watches it.
@@ -170,6 +176,7 @@ impl Default for State {
     fn default() -> Self {
         Self {
             clock: Timestamp::default(),
+            time: TimeHistory::default(),
             index: 0,
             workload_index: 0,
             catalog_index: 0,
@@ -251,7 +258,10 @@ impl State {
     /// same outcomes, on every manager and after every restart.
     pub fn apply(&mut self, index: u64, command: Command) -> Applied {
         self.index = index;
-        self.clock = self.clock.max(command.at);
+        let is_current_era = command.era == self.time.era;
+        if is_current_era {
+            self.advance_time(command.at);
+        }
         let rights = self.rights(command.actor.as_ref(), self.clock);
         let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
@@ -272,6 +282,11 @@ impl State {
         let is_by_root = command.actor.is_some() && rights.is_root();
         let judged = self.judge_entry(rights, &command.action);
         let acted = judged.and_then(|rights| {
+            if !is_current_era && command.action.carries_dates() {
+                let text =
+                    "the cluster's time was just set back, so nothing was changed: try again";
+                return Err(RefusalKind::Invalid.because(text).into());
+            }
             self.act(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
         if self.nodes.take_catalog_change() {

@@ -14,6 +14,11 @@ impl Timestamp {
         Self(ns)
     }
 
+    /// Creates a timestamp from seconds since the Unix epoch, saturating on overflow.
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs.saturating_mul(1_000_000_000))
+    }
+
     /// Parses a time such as `2026-11-20T20:31:12Z`, or a bare date, which means midnight. Years
     /// whose nanoseconds could overflow an `i64` are rejected.
     pub fn parse(text: &str) -> Option<Self> {
@@ -57,6 +62,28 @@ impl Timestamp {
     #[must_use]
     pub const fn plus(self, ns: u64) -> Self {
         Self(self.0.saturating_add(ns))
+    }
+
+    /// Subtracts `ns` nanoseconds, saturating at the Unix epoch.
+    #[must_use]
+    pub const fn minus(self, ns: u64) -> Self {
+        Self(self.0.saturating_sub(ns))
+    }
+
+    /// Returns the nanoseconds since `earlier`, or 0 if that is later.
+    pub const fn since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+
+    /// Like `since`, but negative if `other` is later.
+    pub fn signed_since(self, other: Self) -> i64 {
+        let distance = i64::try_from(self.distance(other)).unwrap_or(i64::MAX);
+        if self < other { distance.saturating_neg() } else { distance }
+    }
+
+    /// Returns the nanoseconds between two times, in either order.
+    pub const fn distance(self, other: Self) -> u64 {
+        self.0.abs_diff(other.0)
     }
 }
 

@@ -141,13 +141,12 @@ impl Workload {
     pub(crate) fn is_fresh(&self, record: &Record, now_secs: u64) -> bool {
         let service = record.request.holder.service().and_then(|id| self.services.get(&id));
         let profile = self.profiles.get(&record.request.profile);
-        // The lower bound replaces a certificate from a manager whose clock was far ahead.
-        let start_secs = record.issued_secs.saturating_sub(limits::CLOCK_SKEW_SECS);
         !record.is_replaced
             && service.is_none_or(|service| service.renewed < record.index)
             && profile.map_or(0, |profile| profile.version) == record.profile_version
             && record.revoked.is_none()
             && self.is_under_active_root(record)
-            && (start_secs..record.renewal_window().start).contains(&now_secs)
+            && !record.is_future(now_secs)
+            && now_secs < record.renewal_window().start
     }
 }

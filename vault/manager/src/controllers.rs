@@ -5,13 +5,13 @@
 pub mod audit_heads;
 pub mod backup_schedule;
 pub mod certificate_renewal;
-pub mod clock_skew;
 pub mod data_key_rotation;
 pub mod feature_level;
 pub mod instance_checks;
 pub mod join_token_rotation;
 pub mod manager_address;
 pub mod peer_key_rotation;
+pub mod peer_poll;
 pub mod peer_watch;
 pub mod raft_membership;
 pub mod root_rotation;
@@ -20,6 +20,7 @@ pub mod secret_drivers;
 pub mod secret_rollout;
 pub mod secret_rotation;
 pub mod stored_certificates;
+pub mod timekeeper;
 pub mod trash_expiry;
 pub mod workload_ca;
 

@@ -6,7 +6,6 @@ pub mod audit;
 mod autolock;
 mod changed;
 pub mod client_certificates;
-pub mod clocks;
 mod consul_kv;
 pub mod controller_status;
 mod crl;
@@ -35,6 +34,7 @@ mod roots;
 mod secrets;
 mod services;
 pub mod stored_certificates;
+mod time;
 mod tokens;
 mod turns;
 pub mod unlock_command;
@@ -68,7 +68,6 @@ use coffer_core::state::command::{Action, Actor, Command, Refusal};
 use coffer_core::state::growth::CapacityError;
 use coffer_core::state::request::RequestId;
 use coffer_core::template::TemplateError;
-use coffer_core::time::Timestamp;
 use coffer_memory::GuardError;
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
 use coffer_os::state_dir::HomeError;
@@ -114,6 +113,7 @@ pub use roots::{
     RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
 };
 pub use secrets::{NewSecret, NextVersion, Readers};
+pub use time::TimeError;
 pub use tokens::{JoinTokenOptions, Reenrolled, TokenRefused};
 pub use workload::{CaChange, CertError, SignRequest, Signed, TaskCertificate};
 
@@ -401,11 +401,6 @@ impl Manager {
         &self.audit
     }
 
-    /// Returns the current time, as used for command timestamps.
-    pub fn now(&self) -> Timestamp {
-        self.consensus.now()
-    }
-
     /// Returns a view that reflects everything acknowledged before this call.
     pub async fn read(&self) -> Result<View, CallError> {
         self.catch_up().await?;
@@ -477,7 +472,8 @@ impl Manager {
         let RequestContext { actor, request, audited } = context;
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
-        let command = Command { at: self.now(), request, actor, action };
+        let times = self.times();
+        let command = Command { at: times.stamp, era: times.era, request, actor, action };
         // Boxed because it would otherwise dominate the size of every future that writes.
         let proposed = Box::pin(self.consensus.propose(command)).await;
         if let Some(turn) = turn {

@@ -7,7 +7,7 @@ use coffer_raft::ProposeError;
 use tonic::{Code, Status};
 
 use crate::manager::{
-    AccessError, CallError, CertError, JwtLoginError, SetIssuerError, ValueError,
+    AccessError, CallError, CertError, JwtLoginError, SetIssuerError, TimeError, ValueError,
 };
 
 /// Returns the gRPC status for a rejected command.
@@ -24,10 +24,23 @@ pub fn of_refusal(refusal: &Refusal) -> Status {
     Status::new(code, text)
 }
 
+impl From<TimeError> for Status {
+    fn from(error: TimeError) -> Self {
+        match error {
+            TimeError::Call(error) => error.into(),
+            TimeError::ClocksUnknown => Self::unavailable(error.to_string()),
+            TimeError::NotAhead | TimeError::Implausible(_) | TimeError::Changed => {
+                Self::failed_precondition(error.to_string())
+            }
+        }
+    }
+}
+
 fn of_propose(error: &ProposeError) -> Status {
     let code = match error {
         ProposeError::NoLeader
         | ProposeError::Busy
+        | ProposeError::Conflict
         | ProposeError::Stopped
         | ProposeError::DiskHangs { .. }
         | ProposeError::Behind { .. } => Code::Unavailable,
@@ -79,9 +92,7 @@ impl From<CertError> for Status {
             CertError::Sign(error) => {
                 Self::failed_precondition(format!("{error}; see: coffer cert ca"))
             }
-            CertError::Value(_) | CertError::Key(_) | CertError::Clock => {
-                Self::unavailable(chain(&error))
-            }
+            CertError::Value(_) | CertError::Key(_) => Self::unavailable(chain(&error)),
         }
     }
 }

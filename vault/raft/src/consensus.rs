@@ -10,13 +10,13 @@ use coffer_audit::Audit;
 use coffer_core::feature::Level;
 use coffer_core::id::ClusterId;
 use coffer_core::limits::LEADER_SILENT_MS;
+use coffer_core::node::handover::{Candidate, Fitness, fitter_successor, successor};
 use coffer_core::node::manager_list::ListedManager;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_core::state::request::RequestId;
-use coffer_core::time::Timestamp;
 use coffer_os::clock::Stamps;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;
@@ -32,8 +32,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batcher::{ProposalBatcher, RaftStopped};
 use super::config::config;
+use super::conflict::Conflict;
 use super::deadline::{CONSENSUS_TIMEOUT, call_deadline};
+use super::digests::Digests;
 use super::events::Events;
+use super::followers::Followers;
 use super::housekeeping::{Housekeeping, run_housekeeping};
 use super::leadership::{self, step_down_on_disk_hang, watch_leadership};
 use super::machine::{Machine, SnapshotContext, View};
@@ -108,6 +111,10 @@ pub enum ProposeError {
         CONSENSUS_TIMEOUT.as_secs()
     )]
     Behind { index: u64, wanted: u64 },
+    #[error(
+        "this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here"
+    )]
+    Conflict,
 }
 
 /// The failure of a single attempt.
@@ -127,6 +134,7 @@ pub struct Consensus {
     rpc_handler: RpcHandler,
     reads: Reads,
     stamps: Arc<Stamps>,
+    digests: Digests,
     leads: watch::Receiver<bool>,
     /// The time at which this manager became the leader.
     leader_since: LastEventTime,
@@ -147,6 +155,10 @@ impl Consensus {
         let snapshots = Arc::clone(&context.folder);
         let machine = Machine::restore(context)?;
         let (views, events) = (machine.views(), machine.events());
+        let stamps = Arc::clone(&machine.stamps);
+        let digests = machine.digests.clone();
+        let conflict = Conflict::load(Arc::clone(&start.log_location.mark.folder));
+        let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
         let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
         let hooks = WriterHooks { entropy, fault: start.fault, pulse };
         let (place, options) = (start.log_location, start.log_options);
@@ -158,23 +170,32 @@ impl Consensus {
         watched.push(("log", log.pulse()));
         let disk = DiskWatch::start(watched, start.disk_timeouts, start.lost);
         let disk = disk.map_err(StartError::Watch)?;
-        let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
-        let peers = Peers { own, dialer: start.dialer, keys: Arc::clone(&keys) };
+        let mut config = config(&start.cluster).map_err(StartError::Raft)?;
+        config.enable_elect = conflict.index().is_none();
+        let config = Arc::new(config);
+        let peers = Peers {
+            own,
+            dialer: start.dialer,
+            keys: Arc::clone(&keys),
+            conflict: Arc::clone(&conflict),
+            followers: Followers::default(),
+        };
         let raft = Raft::new(start.raft_id, config, Network(peers.clone()), log.clone(), machine);
         let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         let ready = members::wait_for_membership_metrics(&raft).await;
         ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        members::publish_peers(&raft, Arc::clone(&peers.dialer));
+        members::publish_peers(&raft, Arc::clone(&peers.dialer), Arc::clone(&stamps));
         let job = Housekeeping {
             raft: raft.clone(),
-            log,
+            log: log.clone(),
             segment_bytes,
             unapplied,
+            peers: peers.clone(),
             views: views.clone(),
         };
         tokio::spawn(run_housekeeping(job));
         coffer_memory::sys::release_free_memory();
-        let (batcher, stamps) = (ProposalBatcher::start(raft.clone()), Arc::new(Stamps::default()));
+        let batcher = ProposalBatcher::start(raft.clone());
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
             batcher: batcher.clone(),
@@ -186,9 +207,11 @@ impl Consensus {
             leader_contact: LastEventTime::new(),
             copy_progress: LastEventTime::new(),
             dialer: Arc::clone(&peers.dialer),
+            log,
+            conflict,
         };
         let reads = Reads::start(raft.clone(), peers.clone());
-        tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states()));
+        tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.followers.clone()));
         let leader_since = LastEventTime::new();
         let (leads, log) = (watch_leadership(&raft, leader_since.clone()), log_keys);
         Ok(Self {
@@ -198,6 +221,7 @@ impl Consensus {
             rpc_handler,
             reads,
             stamps,
+            digests,
             leads,
             leader_since,
             views,
@@ -259,6 +283,7 @@ impl Consensus {
     }
 
     async fn propose_shared(&self, command: Arc<Command>) -> Result<(u64, Outcome), ProposeError> {
+        self.require_no_conflict()?;
         // If the disk hangs, reject new proposals instead of queuing them behind the stuck ones. A
         // follower can still forward commands to the leader.
         if let DiskState::Hangs { since } = self.disk.state()
@@ -357,6 +382,16 @@ impl Consensus {
         }
     }
 
+    /// Returns the last index that this manager had committed when it found a conflict with the
+    /// leader's log, if it has found one. It then takes no further part in consensus.
+    pub fn conflict_index(&self) -> Option<u64> {
+        self.peers.conflict.index()
+    }
+
+    fn require_no_conflict(&self) -> Result<(), ProposeError> {
+        self.conflict_index().map_or(Ok(()), |_| Err(ProposeError::Conflict))
+    }
+
     /// Returns the error for a request that got no response and changed nothing.
     pub(super) fn no_response_error(&self) -> ProposeError {
         if self.is_alone() { ProposeError::Busy } else { ProposeError::NoLeader }
@@ -387,6 +422,7 @@ impl Consensus {
     /// Waits until the local state includes everything acknowledged before this call, and returns
     /// the last applied index.
     pub async fn catch_up(&self) -> Result<u64, ProposeError> {
+        self.require_no_conflict()?;
         let deadline = call_deadline();
         loop {
             match timeout_at(deadline, self.catch_up_once()).await {
@@ -400,6 +436,7 @@ impl Consensus {
 
     /// Returns a view with the requested freshness.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, ProposeError> {
+        self.require_no_conflict()?;
         match freshness {
             Freshness::Newest => return self.read().await,
             Freshness::AtLeast(wanted) if wanted > self.applied_index() => {
@@ -458,6 +495,11 @@ impl Consensus {
             let leads_for = self.leader_since.elapsed_millis();
             for member in &mut raft_status.members {
                 member.silent_millis.get_or_insert(leads_for);
+                if member.raft_id != *self.raft.node_id()
+                    && member.matched < Some(raft_status.last_index)
+                {
+                    member.stuck_millis = self.peers.followers.stuck_millis(member.raft_id);
+                }
             }
         }
         raft_status
@@ -484,9 +526,28 @@ impl Consensus {
 
     /// Transfers leadership to another voter, and returns whether one has taken it.
     pub async fn hand_over(&self) -> bool {
+        leadership::hand_over(&self.raft, successor(&self.candidates())).await
+    }
+
+    /// Transfers leadership if a caught-up voter is fitter than `local`. Returns whether it tried.
+    pub async fn hand_over_to_fitter(&self, local: Fitness) -> bool {
+        let candidates = self.candidates();
+        let Some(next) = fitter_successor(local, &candidates) else { return false };
+        tracing::warn!(fitness = ?local, "handing leadership to a fitter manager");
+        leadership::hand_over(&self.raft, Some(next)).await;
+        true
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
         let managers = self.with_state(State::recorded_managers);
-        let leaving = managers.iter().filter(|one| one.seat.demotion.is_some());
-        leadership::hand_over(&self.raft, &leaving.map(|one| one.raft_id).collect::<Vec<_>>()).await
+        let demoted = managers.iter().filter(|manager| manager.seat.demotion.is_some());
+        let demoted: Vec<_> = demoted.map(|manager| manager.raft_id).collect();
+        leadership::candidates(&self.raft, &self.peers.followers, &demoted)
+    }
+
+    /// Records how well another manager could lead, or `None` if it did not respond.
+    pub fn set_fitness(&self, raft_id: u64, fitness: Option<Fitness>) {
+        self.peers.followers.set_fitness(raft_id, fitness);
     }
 
     /// Returns this manager's latest view, which may be stale.
@@ -500,8 +561,8 @@ impl Consensus {
 
     /// Runs a closure on the latest local state. Keep it short, because it blocks new entries.
     ///
-    /// The closure must not call back into consensus, not even `now`, because that can deadlock
-    /// with an entry being applied.
+    /// The closure must not read the state again, because that can deadlock with an entry being
+    /// applied.
     pub fn with_state<T>(&self, with_view: impl FnOnce(&State) -> T) -> T {
         self.with_view(|view| with_view(&view.state))
     }
@@ -516,14 +577,13 @@ impl Consensus {
         seen
     }
 
-    /// Returns the timestamp for a new command.
-    pub fn now(&self) -> Timestamp {
-        self.stamps.next(self.clock())
+    /// Returns the source of the cluster's time.
+    pub fn stamps(&self) -> &Stamps {
+        &self.stamps
     }
 
-    /// Returns the timestamp of the latest command applied locally.
-    pub fn clock(&self) -> Timestamp {
-        self.with_state(State::clock)
+    pub fn digests(&self) -> &Digests {
+        &self.digests
     }
 
     /// Returns a receiver that is notified when tasks, their values or the cluster's keys change.

@@ -1,15 +1,20 @@
 //! Decides when to write a snapshot and purge the log that it covers. openraft's own policy is
-//! disabled because it counts entries rather than bytes.
+//! disabled because it counts entries rather than bytes. The same loop tracks the followers'
+//! progress, and replaces a damaged snapshot.
 
 use std::time::Duration;
 
+use coffer_os::error_chain::chain;
+use coffer_os::simulation;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::machine::{Machine, View};
+use super::machine::{Machine, SnapshotFile, View, read_view};
+use super::members;
+use super::network::Peers;
 use super::store::LogStore;
 use super::types::Types;
 
@@ -30,6 +35,9 @@ const SEGMENTS_MAX: u64 = 4;
 /// How often the log's size is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The minimum time between two checks of a snapshot that a follower rejected.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The inputs of the housekeeping task.
 pub(super) struct Housekeeping {
     pub raft: Raft<Types, Machine>,
@@ -38,11 +46,27 @@ pub(super) struct Housekeeping {
     /// The size in bytes of the entries that followed the newest snapshot at startup.
     pub unapplied: u64,
     pub views: watch::Receiver<View>,
+    pub peers: Peers,
 }
 
 /// Returns the snapshot interval, in log bytes, for a state of this size.
 fn snapshot_every(state_bytes: u64) -> u64 {
     state_bytes.clamp(SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_BYTES_MAX)
+}
+
+/// Reads a snapshot that a follower rejected, logs the result, and returns whether to write a new
+/// one.
+async fn is_damaged(snapshot: SnapshotFile, reason: &str, peers: &Peers) -> bool {
+    let ring = peers.keys.ring();
+    let cluster = peers.own.cluster;
+    let read =
+        move || read_view(&snapshot.name, snapshot.folder.as_ref(), &ring, cluster).map(drop);
+    let Err(error) = simulation::blocking_or_never(read).await else {
+        tracing::warn!(reason, "another manager rejected a snapshot that is intact here");
+        return false;
+    };
+    tracing::warn!(error = chain(&error), "cannot send this manager's snapshot; writing a new one");
+    true
 }
 
 /// Exits the process if Raft has failed. A clean stop was requested by this process and needs no
@@ -55,7 +79,8 @@ fn exit_if_failed(fatal: &Fatal<Types>) {
 
 /// Triggers snapshots and purges until Raft stops.
 pub(super) async fn run_housekeeping(house: Housekeeping) {
-    let Housekeeping { raft, log, segment_bytes, unapplied, views } = house;
+    let Housekeeping { raft, log, segment_bytes, unapplied, views, peers } = house;
+    let mut next_verification = Instant::now();
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut at_last_snapshot = 0;
@@ -78,6 +103,13 @@ pub(super) async fn run_housekeeping(house: Housekeeping) {
         due |=
             is_long && (!was_long || behind_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
         was_long = is_long;
+        peers.followers.observe(&members::raft_status(&raft));
+        if Instant::now() >= next_verification
+            && let Some((snapshot, reason)) = peers.followers.take_rejection()
+        {
+            due |= is_damaged(snapshot, &reason, &peers).await;
+            next_verification = Instant::now() + VERIFY_INTERVAL;
+        }
         if due {
             if let Err(fatal) = raft.trigger().snapshot().await {
                 return exit_if_failed(&fatal);

@@ -3,14 +3,16 @@
 
 use std::time::Duration;
 
+use coffer_core::node::handover::{Candidate, successor};
 use coffer_storage::watch::DiskState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Raft, ServerState};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::followers::Followers;
 use super::machine::Machine;
-use super::members::{self, MemberStatus};
+use super::members;
 use super::network::LastEventTime;
 use super::types::Types;
 
@@ -49,13 +51,19 @@ pub(super) fn watch_leadership(
 pub(super) async fn step_down_on_disk_hang(
     raft: Raft<Types, Machine>,
     mut disk: watch::Receiver<DiskState>,
+    followers: Followers,
 ) {
     loop {
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
         }
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
-            if !hand_over(&raft, &[]).await {
+            let candidates = candidates(&raft, &followers, &[]);
+            let next = successor(&candidates);
+            if next.and_then(|next| next.fitness).is_some_and(|it| !it.has_responsive_disk) {
+                // No voter would do better.
+                sleep(RETRY_DELAY).await;
+            } else if !hand_over(&raft, next).await {
                 // No reachable manager accepted the transfer. Stop the heartbeats to force an
                 // election.
                 raft.runtime_config().heartbeat(false);
@@ -69,21 +77,31 @@ pub(super) async fn step_down_on_disk_hang(
     }
 }
 
-/// Transfers leadership to another voter, and returns whether another manager is now the leader.
-/// Managers whose Raft IDs are in `leaving` are chosen last.
-pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> bool {
-    let standing = members::raft_status(raft);
-    if !standing.is_leader {
+/// Describes the other voters as possible successors. `demoted` lists those that are being demoted.
+pub(super) fn candidates(
+    raft: &Raft<Types, Machine>,
+    followers: &Followers,
+    demoted: &[u64],
+) -> Vec<Candidate> {
+    let status = members::raft_status(raft);
+    let others = status.members.iter().filter(|member| member.raft_id != *raft.node_id());
+    let candidates = others.filter(|member| member.is_voter).map(|voter| Candidate {
+        raft_id: voter.raft_id,
+        is_responsive: voter.silent_millis.is_some_and(|silent| silent < RECENT_RESPONSE_MS),
+        is_being_demoted: demoted.contains(&voter.raft_id),
+        fitness: followers.fitness(voter.raft_id),
+        lag: voter.matched.map_or(u64::MAX, |matched| status.last_index.saturating_sub(matched)),
+    });
+    candidates.collect()
+}
+
+/// Transfers leadership to `next`, and returns whether another manager is now the leader.
+pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candidate>) -> bool {
+    if !leads(raft) {
         return true;
     }
+    let Some(next) = next else { return false };
     let own = *raft.node_id();
-    let others = standing.members.iter().filter(|one| one.is_voter && one.raft_id != own);
-    // Among the responsive managers, prefer the most up to date, which can take over soonest.
-    let rank = |one: &&MemberStatus| {
-        let answers = one.silent_millis.is_some_and(|silent| silent < RECENT_RESPONSE_MS);
-        (answers, !leaving.contains(&one.raft_id), one.matched)
-    };
-    let Some(next) = others.max_by_key(rank) else { return false };
     if raft.trigger().transfer_leader(next.raft_id).await.is_err() {
         return false;
     }

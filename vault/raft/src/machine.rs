@@ -15,6 +15,7 @@ use coffer_core::secret::Versioned;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
 use coffer_core::state::event::{Change, Event};
 use coffer_core::state::{COST_MAX, State, StateBuilder};
+use coffer_os::clock::Stamps;
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
@@ -31,6 +32,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::codec::{self, CodecError};
+use super::digests::Digests;
 use super::events::Events;
 use super::types::{
     ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list,
@@ -128,6 +130,8 @@ pub(super) struct Machine {
     events: Events,
     context: Arc<SnapshotContext>,
     newest: NewestSnapshot,
+    pub(super) stamps: Arc<Stamps>,
+    pub(super) digests: Digests,
 }
 
 /// The newest snapshot, which the builder updates when it finishes.
@@ -156,7 +160,11 @@ impl Machine {
             snapshot = Some((view.meta(), SnapshotFile { folder, name, draft: None, read: None }));
         }
         let events = Events::after(view.state.index(), view.state.clock());
+        let stamps = Arc::<Stamps>::default();
+        view.report_time(&stamps);
         Ok(Self {
+            stamps,
+            digests: Digests::default(),
             published: watch::Sender::new(view),
             events,
             context: Arc::new(context),
@@ -170,6 +178,7 @@ impl Machine {
         self.published.send_if_modified(|view| {
             let before = view.watched();
             outcome = view.apply(entry, done);
+            view.report_time(&self.stamps);
             view.watched() != before
         });
         outcome
@@ -194,6 +203,7 @@ impl Machine {
         *done = results;
         self.published.send_if_modified(|published| {
             std::mem::swap(published, &mut view);
+            published.report_time(&self.stamps);
             published.watched() != view.watched()
         });
         Ok(outcome)
@@ -250,6 +260,12 @@ impl View {
     pub fn is_settled_voter(&self, raft_id: u64) -> bool {
         let sets = self.membership.membership().get_joint_config();
         matches!(sets.as_slice(), [voters] if voters.contains(&raft_id))
+    }
+
+    /// Passes the state's time on. Do this before readers see the view, so that the current time is
+    /// never behind what they read.
+    fn report_time(&self, stamps: &Stamps) {
+        stamps.observe(self.state.time_history().era, self.state.clock());
     }
 
     /// Returns the values whose changes wake watchers: the workload, delivery and catalog indexes,
@@ -362,7 +378,12 @@ impl RaftStateMachine<Types> for Machine {
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Some(entry.log_id.index());
+            let compares_states = matches!(&entry.payload, EntryPayload::Normal(proposal)
+                if proposal.0.action.compares_states());
             let outcome = self.apply_any(entry, &mut done).await?;
+            if compares_states {
+                self.digests.begin(self.published.borrow().clone());
+            }
             answers.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
         self.context.audit.record_applied(done.audited);
@@ -402,6 +423,7 @@ impl RaftStateMachine<Types> for Machine {
         *self.newest.lock() =
             Some((meta.clone(), SnapshotFile { folder, name, draft: None, read: None }));
         let (index, at) = (view.state.index(), view.state.clock());
+        view.report_time(&self.stamps);
         self.published.send_replace(view);
         self.events.restart(index, at);
         Ok(())

@@ -7,6 +7,7 @@ use std::time::Duration;
 use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
+use coffer_os::clock::Stamps;
 use coffer_tls::Dialer;
 use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, RaftError};
@@ -63,6 +64,8 @@ pub struct MemberStatus {
     /// On the leader, the milliseconds since this member last responded, or since the election if
     /// it never has.
     pub silent_millis: Option<u64>,
+    /// On the leader, the milliseconds since a member that is behind last received something new.
+    pub stuck_millis: Option<u64>,
 }
 
 /// A change to the membership.
@@ -139,10 +142,11 @@ pub(super) async fn wait_for_membership_metrics(
     Ok(())
 }
 
-/// Sets the dialer's peers from the current membership, and keeps them in sync with the log.
-pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
+/// Tells the dialer its peers and `stamps` the voters, and keeps both in sync with the log.
+pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, stamps: Arc<Stamps>) {
     let mut metrics = raft.server_metrics();
     let publish = move |metrics: ServerMetrics| {
+        stamps.set_voters(metrics.id, metrics.membership_config.voter_ids().collect());
         let newest = member_list(&metrics.membership_config);
         let committed = member_list(&metrics.committed_membership_config).members;
         dialer.update(|peers| peers.set_logged(newest, committed));
@@ -240,6 +244,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         is_losing_vote: voters.contains(id) && !next.contains(id),
         is_gaining_vote: voters.contains(id) && !before.contains(id),
         matched: matched.get(id).copied().flatten().map(|id| id.index()),
+        stuck_millis: None,
         silent_millis: beat
             .get(id)
             .copied()
@@ -344,6 +349,7 @@ mod tests {
             is_gaining_vote: false,
             matched: None,
             silent_millis: None,
+            stuck_millis: None,
         };
         for (members, expected) in [
             (vec![], false),

@@ -102,7 +102,13 @@ impl SalvagedState {
             SeatChange::Admit { replaces: None, key },
         ));
         for action in [Action::Cluster(ClusterAction::ForceNewCluster(id)), admit] {
-            let command = Command { at: self.at, request: None, actor: None, action };
+            let command = Command {
+                at: self.at,
+                era: self.view.state.time_history().era,
+                request: None,
+                actor: None,
+                action,
+            };
             if self.view.state.apply(self.last_index, command).outcome != Outcome::Done {
                 return None;
             }

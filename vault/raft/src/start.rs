@@ -18,6 +18,8 @@ pub enum StartError {
     Restore(#[from] RestoreError),
     #[error("cannot read or write the state being recovered")]
     Salvage(#[source] io::Error),
+    #[error("cannot read cluster/{}", crate::conflict::CONFLICT_FILE)]
+    Conflict(#[source] io::Error),
     #[error("cannot start the disk monitor")]
     Watch(#[source] io::Error),
     #[error("cannot start raft: {0}")]

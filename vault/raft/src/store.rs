@@ -119,6 +119,12 @@ impl LogStore {
         self.0.cache.lock().vote.get_or_insert_with(|| Vote::new(term, node));
     }
 
+    /// Returns the last entry that is known to be committed. It may lag behind Raft's own record.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        let cache = self.0.cache.lock();
+        cache.committed.max(cache.purged)
+    }
+
     /// Returns the total size of the entries appended by this process.
     pub(super) fn appended_bytes(&self) -> u64 {
         self.0.appended.load(Ordering::Relaxed)

@@ -91,7 +91,7 @@ fn openraft_storage_suite_passes() {
 }
 
 fn command(action: Action) -> Command {
-    Command { at: Timestamp::default(), request: None, actor: None, action }
+    Command { at: Timestamp::default(), era: 0, request: None, actor: None, action }
 }
 
 fn entry(index: u64, action: Action) -> Entry {

@@ -13,7 +13,6 @@ use coffer_core::id::ObjectId;
 use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
-use coffer_os::clock;
 use coffer_raft::{Freshness, with_call_deadline};
 use tokio::runtime::Handle;
 use tonic::body::Body;
@@ -287,7 +286,8 @@ impl CallAudit {
         );
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
-        let record = Record::new(clock::now(), Actor { note, ..self.admitted.actor }, attribution);
+        let record =
+            Record::new(daemon.wall_time(), Actor { note, ..self.admitted.actor }, attribution);
         daemon.record_call(RecordedCall { record: Record { touched, outcome, ..record }, key });
     }
 

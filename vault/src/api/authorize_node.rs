@@ -17,7 +17,6 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
 use coffer_manager::Manager;
-use coffer_os::clock;
 use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
 use coffer_tls::peer::ProvenIdentity;
@@ -98,7 +97,7 @@ where
                 let manager = self.gate.daemon.manager().ok();
                 let judge = manager.as_ref().filter(|_| !self.gate.is_for_strangers);
                 let caller = judge.map_or(Caller::Stranger, |manager| {
-                    let now_secs = clock::now().secs();
+                    let now_secs = manager.wall_time().secs();
                     manager
                         .consensus()
                         .with_state(|state| caller(proven, manager, state, now_secs).0)

@@ -14,7 +14,6 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Manager;
 use coffer_manager::own_certificate::in_use;
-use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_pki::identity::Claim;
 use coffer_tls::peer::ProvenIdentity;
@@ -121,7 +120,8 @@ impl OpenConnections {
             let view = views.borrow_and_update().clone();
             let check = Throttle::begin();
             arrivals.record(&view.state);
-            let (pause, mut first_uses) = self.check(&manager, &view.state, clock::now().secs());
+            let (pause, mut first_uses) =
+                self.check(&manager, &view.state, manager.wall_time().secs());
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
             first_uses.extend(in_use(&manager).ok().and_then(|own| first_use(&view.state, &own)));

@@ -21,7 +21,6 @@ use coffer_core::state::{Holder, Holding, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
-use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_raft::RaftStatus;
 use prost::Message;
@@ -260,12 +259,13 @@ pub(super) fn value_with_versions(
     rights: &Rights,
     class: Class,
     object: &Versioned,
+    now: Timestamp,
 ) -> v1::Value {
     // Only show sizes to callers who may read the value, because even the length of a password
     // leaks information.
     let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
-    let (statuses, now) = (state.version_statuses(object), clock::now().max(state.clock()));
+    let statuses = state.version_statuses(object);
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
     let labels = |number| {

@@ -122,8 +122,10 @@ async fn exchange(stream: &mut TcpStream, daemon: &Daemon) -> Option<()> {
 }
 
 fn respond(daemon: &Daemon, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    let manager =
+        daemon.manager().ok().filter(|manager| manager.consensus().conflict_index().is_none())?;
     // Take a view, because borrowing the state would keep Raft from applying entries meanwhile.
-    let catalog = LocalCatalog(daemon.manager().ok()?.consensus().view().state);
+    let catalog = LocalCatalog(manager.consensus().view().state);
     dns::respond(query, transport, &catalog, u64::from_le_bytes(entropy::random()))
 }
 

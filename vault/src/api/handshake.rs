@@ -10,7 +10,6 @@ use std::time::Duration;
 use coffer_core::limits::HANDSHAKE_MS_MAX;
 use coffer_core::node::addresses::{Rank, Route, is_node_connection};
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::clock;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::simulation::Wire;
 use coffer_pki::identity::Claim;
@@ -147,7 +146,7 @@ impl Handshaker {
                     let shown = shown.map_or_else(Vec::new, |own| own.to_vec());
                     self.open.suspects.observe(&shown, claim, &state);
                 }
-                let (caller, node) = caller(&proven, &manager, &state, clock::now().secs());
+                let (caller, node) = caller(&proven, &manager, &state, manager.wall_time().secs());
                 let (rank, counted_for) = limit_class(caller, node, from);
                 (rank, self.open.add(proven.clone(), caller, rank), counted_for)
             }

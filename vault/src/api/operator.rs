@@ -35,6 +35,7 @@ mod specs;
 pub(crate) mod status;
 mod subjects;
 mod swarm;
+mod time;
 mod tokens;
 mod transfer;
 mod trash;

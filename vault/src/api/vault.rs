@@ -17,7 +17,6 @@ use coffer_core::access::{Rights, bearer_key};
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
-use coffer_os::clock;
 use coffer_pki::public::KeyDigest;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
@@ -125,7 +124,7 @@ impl VaultServer {
         let actor = Actor { uid: REMOTE_UID, address: Some(address), node, ..Actor::CLUSTER };
         let attribution =
             Attribution::of(rights, None, format!("{} API: {reason}", self.adapter.name));
-        let record = Record::new(clock::now(), actor, attribution);
+        let record = Record::new(self.daemon.wall_time(), actor, attribution);
         let record = Record { outcome: code.unsigned_abs(), ..record };
         // An aggregated record names one identity, so it must not count other callers' requests.
         let key = rights.identity().map_or(LimitKey::Strangers, |it| LimitKey::Identity(it.id));

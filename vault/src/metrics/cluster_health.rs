@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::unlock::UnlockFacts;
-use coffer_core::health::{Facts, ManagerFacts, Warning};
+use coffer_core::health::{Facts, ManagerFacts, TimeFacts, Warning};
 use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
@@ -16,7 +16,6 @@ use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
 use coffer_manager::membership_view::membership_view;
 use coffer_manager::reports::{PeerReport, PeerReports, leaders_report, with_leaders_report};
-use coffer_os::clock;
 use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_pki::identity::Claim;
 use coffer_pki::pem::pem_to_der;
@@ -49,13 +48,13 @@ impl ClusterHealth {
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
-        health.facts.certificates = health.view.state.certificate_troubles(clock::now().secs());
+        health.facts.certificates = health.view.state.certificate_troubles(health.facts.now_secs);
         health.facts.rotations = health.view.state.rotation_troubles();
-        health.facts.expiry = health.view.state.expiry_troubles(clock::now());
+        health.facts.expiry = health.view.state.expiry_troubles(health.facts.time.now);
         // Task status is not updated while there is no leader.
         if health.facts.has_leader {
-            health.facts.services = troubles(&health.view.state, clock::now());
-            health.facts.delivery = health.view.state.delivery_troubles(clock::now());
+            health.facts.services = troubles(&health.view.state, health.facts.time.now);
+            health.facts.delivery = health.view.state.delivery_troubles(health.facts.time.now);
         }
         health
     }
@@ -84,8 +83,15 @@ impl ClusterHealth {
         let state = &view.state;
         let cluster = state.cluster();
         let missing = managers.iter().filter(|one| !has_leader && one.facts.has_missed_call);
+        let times = manager.times();
         let facts = Facts {
-            now_secs: clock::now().secs(),
+            now_secs: times.wall.secs(),
+            time: TimeFacts {
+                now: times.now,
+                median: times.median,
+                hold: state.time_history().hold,
+            },
+            conflict_index: manager.consensus().conflict_index(),
             hostname: hostname(&view, manager.node_id()),
             has_leader,
             has_failed_read: has_read == Some(false),
@@ -211,7 +217,13 @@ fn managers(
     let seen = standing.members.iter().map(|member| {
         let record = record(&member.node_id);
         let is_own = member.node_id == own;
-        let clock = manager.meters().clocks.of(&member.node_id);
+        let consensus = manager.consensus();
+        let clock = consensus.stamps().offset_of(member.raft_id);
+        let (has_conflict, digests) = match answers.get(&member.node_id) {
+            _ if is_own => (consensus.conflict_index().is_some(), consensus.digests().latest()),
+            Some(PeerReport::Report(report)) => (report.has_conflict, report.digests.clone()),
+            Some(PeerReport::Refusal | PeerReport::Silence) | None => (false, Vec::new()),
+        };
         ManagerHealth {
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),
@@ -223,6 +235,9 @@ fn managers(
                 is_voter: member.is_voter && !member.is_gaining_vote,
                 matched: member.matched,
                 silent_ms: member.silent_millis,
+                stuck_ms: member.stuck_millis,
+                has_conflict,
+                digests,
                 has_missed_call: answers.get(&member.node_id) == Some(&PeerReport::Silence),
                 certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),
                 certificate_lifetime_secs: view

@@ -37,7 +37,7 @@ pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
 /// Classifies a schedule's trouble as one of `REASONS`.
 fn reason(rotation: &Rotation) -> Option<&'static str> {
     rotation.trouble.as_ref().map(|_| match rotation.step {
-        _ if rotation.is_paused => "paused",
+        _ if rotation.paused_index.is_some() => "paused",
         RoundStep::Idle => "setup",
         RoundStep::Canary { .. } | RoundStep::Halted { .. } => "canary",
         RoundStep::Waiting | RoundStep::Testing { .. } if rotation.failures > 0 => "failed",

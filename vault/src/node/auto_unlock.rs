@@ -9,7 +9,6 @@ use coffer_core::audit::attribution::Note;
 use coffer_core::state::command::Actor;
 use coffer_manager::Locked;
 use coffer_manager::unlock_command::UnlockCommand;
-use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -80,7 +79,7 @@ impl Daemon {
             ..Actor::CLUSTER
         };
         self.record_call(RecordedCall {
-            record: Record::new(clock::now(), actor, None),
+            record: Record::new(self.wall_time(), actor, None),
             key: None,
         });
         Ok(())

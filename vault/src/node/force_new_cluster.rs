@@ -141,7 +141,7 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
             Some(Exclusion::Removed(addr)) => {
                 return Err(ForceError::Removed { host: host_at(manager, &addr), addr });
             }
-            None => {}
+            Some(Exclusion::OldKey(_)) | None => {}
         }
         let led = replies.iter().find(|reply| reply.has_leader);
         let Some(led) = led.filter(|_| !has_leader_lost_majority(manager, &replies)) else {

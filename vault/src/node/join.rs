@@ -36,7 +36,7 @@ use coffer_storage::worker::Peer;
 use coffer_storage::{home, managers, rollovers};
 use coffer_tls::{Tls, TlsError, dial_once, dial_with_chain};
 use rustls::ClientConfig;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 use zeroize::Zeroizing;
@@ -48,9 +48,6 @@ const ATTEMPTS_MAX: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long to keep retrying a first connection that times out.
 const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
-/// How long the unlock command may delay a join or a promotion. A promoted node has no session
-/// during this time, and would lose its tasks if it stayed silent for too long.
-const UNLOCK_COPY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The parameters for joining a cluster.
 pub struct JoinOptions {
@@ -233,8 +230,7 @@ async fn start_manager(files: Files, limits: Limits) -> Result<Manager, JoinErro
         && let Some(key) = files.disk_key.unlock_key()
     {
         // If this fails, the running manager tries again and reports the cause.
-        let storing = Box::pin(command.store(Arc::clone(&files.folder), &key));
-        timeout(UNLOCK_COPY_TIMEOUT, storing).await.ok();
+        Box::pin(command.store(Arc::clone(&files.folder), &key)).await.ok();
     }
     Ok(Box::pin(Manager::start(files, limits)).await?)
 }

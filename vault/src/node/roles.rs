@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use coffer_core::id::NodeId;
+use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::membership::Obstacle;
 use coffer_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{CallError, Daemon};
 
-/// How long a caller waits for a role change.
+/// How long a caller waits for a role change that makes no progress.
 pub(super) const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How much longer a caller waits for a demoted node to get its worker certificate.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -54,12 +55,17 @@ impl Daemon {
         if planted::on(Bug::DesiredRoleTreatedAsActual) {
             return Ok(());
         }
-        let deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
+        let mut deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
+        let last_deadline = deadline + JOIN_COPY_TIMEOUT;
         // Do not hold a reference to the manager while sleeping, because this may be the manager
         // that is being demoted.
         while !self.has_role(&change)? {
             if Instant::now() >= deadline {
-                return Err(self.unfinished(change).await.into());
+                let left = self.time_left_to_copy(change.id).await;
+                deadline = last_deadline.min(Instant::now() + left);
+                if Instant::now() >= deadline && !self.has_role(&change)? {
+                    return Err(self.unfinished(change).await.into());
+                }
             }
             sleep(CHECK_EVERY).await;
         }
@@ -73,6 +79,13 @@ impl Daemon {
             }
         }
         Ok(())
+    }
+
+    /// Returns how much longer to wait for a new manager because data is still arriving there.
+    async fn time_left_to_copy(&self, id: NodeId) -> Duration {
+        let Ok(manager) = self.manager() else { return Duration::ZERO };
+        let idle = manager.copy_idle_time(id).await;
+        idle.map_or(Duration::ZERO, |idle| ROLE_CHANGE_TIMEOUT.saturating_sub(idle))
     }
 
     fn has_role(&self, change: &RoleChange) -> Result<bool, RoleError> {

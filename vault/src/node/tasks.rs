@@ -70,6 +70,11 @@ impl Daemon {
         }
     }
 
+    /// Returns the services and volumes that hold an expired certificate on this node.
+    pub(crate) fn expired_certificates(&self) -> Vec<String> {
+        self.agent.lock().iter().flat_map(AgentHandle::expired_certificates).collect()
+    }
+
     /// Takes the inherited tasks, which go to this process's first agent.
     pub(super) fn held(&self) -> Vec<HandedOverTask> {
         std::mem::take(&mut self.held.lock())

@@ -12,6 +12,7 @@ mod revocable;
 mod verifier;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use coffer_pki::Credentials;
 use coffer_pki::public::KeyDigest;
@@ -27,7 +28,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 
 use peer_link::PeerTls;
-use verifier::{AnyKey, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier};
+use verifier::{AnyKey, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier, Rules};
 
 pub use authority::{to_authority, to_issuer};
 pub use dial::{PresentedChain, dial_lazily, dial_once, dial_with_chain, is_trusted_by_server};
@@ -55,8 +56,7 @@ pub enum TlsError {
 /// This node's current TLS configuration.
 pub struct Tls {
     current: RwLock<TlsConfigs>,
-    /// The keys of root CAs that are no longer trusted.
-    denied: Arc<RwLock<Vec<KeyDigest>>>,
+    rules: Arc<Rules>,
     /// The peer link settings, which only a manager has.
     peer: RwLock<Option<PeerTls>>,
 }
@@ -76,14 +76,14 @@ struct TlsConfigs {
 impl Tls {
     /// Builds the configuration from a node's credentials.
     pub fn new(credentials: &Credentials) -> Result<Self, TlsError> {
-        let denied = Arc::default();
-        let current = RwLock::new(TlsConfigs::new(credentials, &denied)?);
-        Ok(Self { current, denied, peer: RwLock::default() })
+        let rules = Arc::default();
+        let current = RwLock::new(TlsConfigs::new(credentials, &rules)?);
+        Ok(Self { current, rules, peer: RwLock::default() })
     }
 
     /// Rejects certificates under these root keys from now on.
     pub fn deny_roots(&self, keys: Vec<KeyDigest>) {
-        *self.denied.write() = keys;
+        *self.rules.denied.write() = keys;
     }
 
     /// Uses this PKCS #8 DER key for all new peer link connections.
@@ -99,7 +99,7 @@ impl Tls {
 
     /// Replaces the credentials for all new connections.
     pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
-        let next = TlsConfigs::new(credentials, &self.denied)?;
+        let next = TlsConfigs::new(credentials, &self.rules)?;
         *self.current.write() = next;
         Ok(())
     }
@@ -127,10 +127,20 @@ impl Tls {
     /// Returns a client configuration that only trusts servers with one of these keys.
     pub fn client_of(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
         let current = self.current();
-        let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.denied))?;
+        let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.rules))?;
         let mut client = ClientConfig::clone(&current.client);
         client.dangerous().set_certificate_verifier(Arc::new(PinnedKeyVerifier { verifier, keys }));
         Ok(Arc::new(client))
+    }
+
+    /// Makes handshakes check certificates at this many seconds after the machine's own time.
+    pub fn correct_clock(&self, secs: i64) {
+        self.rules.clock_correction_secs.store(secs, Ordering::Relaxed);
+    }
+
+    /// Returns the time at which handshakes check certificates, given the machine's own.
+    pub fn corrected(&self, local_secs: u64) -> u64 {
+        local_secs.saturating_add_signed(self.rules.clock_correction_secs.load(Ordering::Relaxed))
     }
 
     /// Returns a client configuration that accepts any server. The caller must identify the server
@@ -162,12 +172,9 @@ impl Tls {
 }
 
 impl TlsConfigs {
-    fn new(
-        credentials: &Credentials,
-        denied: &Arc<RwLock<Vec<KeyDigest>>>,
-    ) -> Result<Self, TlsError> {
+    fn new(credentials: &Credentials, rules: &Arc<Rules>) -> Result<Self, TlsError> {
         let chain = certificates(&credentials.chain)?;
-        let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(denied))?;
+        let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(rules))?;
         let of_nodes: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
         let of_managers: Arc<dyn ServerCertVerifier> = verifier;
         let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));
@@ -202,7 +209,7 @@ impl TlsConfigs {
     }
 }
 
-/// Builds a client for a joining node, which trusts `roots` and has no certificate.
+/// Builds a client that trusts `roots` and has no certificate. Only tests use it.
 pub fn joining(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
     anonymous_client(PeerVerifier::new(roots, Arc::default())?)
 }

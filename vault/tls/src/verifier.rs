@@ -3,6 +3,7 @@
 //! purpose.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use coffer_pki::identity::{Claim, IdentityError, Role, verify_chain_denying};
 use coffer_pki::public::KeyDigest;
@@ -23,17 +24,23 @@ use super::{TlsError, certificates};
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     roots: String,
-    denied: Arc<RwLock<Vec<KeyDigest>>>,
+    rules: Arc<Rules>,
+}
+
+/// The settings that all of a node's verifiers share.
+#[derive(Debug, Default)]
+pub(super) struct Rules {
+    /// The keys of root CAs that are no longer trusted.
+    pub denied: RwLock<Vec<KeyDigest>>,
+    /// The seconds to add to this machine's clock, if it is known to be wrong.
+    pub clock_correction_secs: AtomicI64,
 }
 
 impl PeerVerifier {
-    pub(super) fn new(
-        roots: &str,
-        denied: Arc<RwLock<Vec<KeyDigest>>>,
-    ) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn new(roots: &str, rules: Arc<Rules>) -> Result<Arc<Self>, TlsError> {
         // Report invalid roots now rather than in every handshake.
         certificates(roots)?;
-        Ok(Arc::new(Self { roots: roots.to_owned(), denied }))
+        Ok(Arc::new(Self { roots: roots.to_owned(), rules }))
     }
 
     fn claim(
@@ -44,7 +51,9 @@ impl PeerVerifier {
     ) -> Result<Claim, Error> {
         let chain = std::iter::once(own).chain(others);
         let chain: Vec<&[u8]> = chain.map(|certificate| certificate.as_ref()).collect();
-        verify_chain_denying(&self.denied.read(), &chain, &self.roots, now.as_secs())
+        let correction_secs = self.rules.clock_correction_secs.load(Ordering::Relaxed);
+        let now_secs = now.as_secs().saturating_add_signed(correction_secs);
+        verify_chain_denying(&self.rules.denied.read(), &chain, &self.roots, now_secs)
             .map_err(certificate_error)
     }
 }

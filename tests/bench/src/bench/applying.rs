@@ -132,7 +132,7 @@ impl CommandGenerator {
 }
 
 fn command(action: Action) -> Command {
-    Command { at: Timestamp::from_nanos(1), request: None, actor: None, action }
+    Command { at: Timestamp::from_nanos(1), era: 0, request: None, actor: None, action }
 }
 
 fn sealed(size: usize) -> Sealed {

@@ -10,15 +10,6 @@ use super::offline::write_past;
 
 const DAY_SECS: i64 = 86_400;
 
-/// Returns three nodes whose clocks the test can set.
-fn nodes_with_clocks() -> [Node; 3] {
-    let nodes = nodes::<3>();
-    nodes.map(|node| {
-        let environment = faketime::environment(&node);
-        node.with_environment(environment)
-    })
-}
-
 /// Forms a cluster, stops the last manager, and restarts the others `seconds` later.
 fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
     let mut daemons = form(nodes);
@@ -34,7 +25,7 @@ fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn manager_that_missed_renewals_can_start_first() {
-    let nodes = nodes_with_clocks();
+    let nodes = faketime::nodes::<3>();
     // A certificate is due for renewal after four fifths of its 90 days.
     let daemons = leave_one_behind(&nodes, 75 * DAY_SECS);
     wait_until("both have renewed", || {
@@ -49,9 +40,9 @@ fn manager_that_missed_renewals_can_start_first() {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn manager_that_missed_root_rotation_counts_toward_quorum() {
-    let nodes = nodes_with_clocks();
+    let nodes = faketime::nodes::<3>();
     // A rotation does not wait for a manager that has been down this long.
-    let daemons = leave_one_behind(&nodes, DAY_SECS);
+    let daemons = leave_one_behind(&nodes, DAY_SECS / 2);
     wait_for_write(&nodes[0]);
     nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
     daemons.into_iter().for_each(Daemon::kill);

@@ -1,18 +1,11 @@
 //! Tests nodes that were offline while certificates expired and the root CA was rotated.
 
-use coffer_tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
+use coffer_tests::cluster::{
+    form, id, join, leader, listed, status, text, token, voters, wait_for_write,
+};
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
-
-/// Returns nodes whose clocks the test can set.
-fn nodes_with_clocks<const COUNT: usize>() -> [Node; COUNT] {
-    let nodes = nodes::<COUNT>();
-    nodes.map(|node| {
-        let environment = faketime::environment(&node);
-        node.with_environment(environment)
-    })
-}
 
 fn writes(node: &Node, name: &str) -> bool {
     node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
@@ -32,7 +25,7 @@ fn is_connected(worker: &Node) -> bool {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn managers_recover_after_missed_rotation_and_a_year_offline() {
-    let nodes = nodes_with_clocks::<3>();
+    let nodes = faketime::nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
@@ -40,7 +33,7 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let first = one.coffer(&["swarm", "ca"]).assert_ok();
     // A rotation does not wait for a node that has been down this long.
     for node in &nodes {
-        faketime::step(node, DAY);
+        faketime::step(node, DAY / 2);
     }
     wait_until("the root CA is rotated", || {
         let run = one.coffer(&["swarm", "ca", "--rotate"]);
@@ -68,7 +61,7 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn worker_reenrolls_with_its_key_or_a_token() {
-    let nodes = nodes_with_clocks::<2>();
+    let nodes = faketime::nodes::<2>();
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
     join(worker, first, &token(first, "worker")).assert_ok();
@@ -76,6 +69,12 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     let (own, before) = (id(worker), certificate_expiry(first));
     daemon.kill();
     wait_until("the worker is down", || listed(first, &own) == "Down");
+    manager.stop();
+    // A rotation does not wait for a node that has been down this long. A jump of more than a day
+    // would not count.
+    faketime::step(first, DAY / 2);
+    let manager = first.start();
+    wait_for_write(first);
     manager.stop();
     faketime::step(first, 75 * DAY);
     let _manager = first.start();

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 use std::{fs, thread};
 
+use coffer_tests::cluster::add_worker;
 use coffer_tests::cluster::{join, nodes, token};
 use coffer_tests::node::own_address;
 use coffer_tests::proxy::Proxies;
@@ -41,6 +42,15 @@ fn join_keeps_waiting_while_log_entries_arrive() {
     let heal = |proxies: &Proxies, _: &Node| proxies.heal();
     let joined = slow_join(Transfer::Log, SECRETS, join, heal);
     assert_eq!(joined.word(), JOINED);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn promotion_keeps_waiting_while_a_snapshot_arrives() {
+    let promote = |node: &Node, manager: &Node, _: &str| {
+        manager.coffer(&["node", "promote", &add_worker(node, manager)])
+    };
+    slow_join(Transfer::Snapshot, SECRETS, promote, |proxies, _| proxies.heal()).succeeded();
 }
 
 #[test]

@@ -57,7 +57,7 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
 /// Returns an arbitrary command to append to the log.
 fn command() -> Command {
     let action = Action::Keys(KeysAction::UseEpoch(Epoch(1).into()));
-    Command { at: Timestamp::from_nanos(1), request: None, actor: None, action }
+    Command { at: Timestamp::from_nanos(1), era: 0, request: None, actor: None, action }
 }
 
 #[tokio::test(flavor = "multi_thread")]

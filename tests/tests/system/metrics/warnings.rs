@@ -5,6 +5,7 @@ mod audit;
 mod certificates;
 mod delivery;
 mod disks;
+mod divergence;
 mod doctor;
 mod forced;
 mod losses;
@@ -14,6 +15,7 @@ mod services;
 mod slow;
 mod small_clusters;
 mod stored;
+mod time;
 mod unlock;
 mod webhook;
 

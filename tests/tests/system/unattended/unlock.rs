@@ -240,6 +240,26 @@ fn slow_unlock_command_keeps_running_while_the_disk_locks() {
     assert_eq!(calls, "encrypt\ndecrypt\n");
 }
 
+/// The command outlasts the time after which a silent worker counts as down.
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn promotion_waits_for_a_slow_unlock_command() {
+    let [first, promoted] = &nodes("24h");
+    let _first = start_autolocked(first);
+    set_command(promoted, &format!("[ $1 = decrypt ] || sleep 24; {WORKS}"));
+    let daemon = promoted.start();
+    let id = cluster::add_worker(promoted, first);
+    first.coffer(&["node", "promote", &id]);
+    wait_until("the node is a manager", || {
+        assert!(!cluster::listed(first, &id).starts_with("Down"));
+        promoted.state_dir().join("cluster/keyring").exists()
+    });
+    daemon.kill();
+    assert_eq!(copies(promoted), ["1"]);
+    let _promoted = promoted.start();
+    wait_until_ready(promoted);
+}
+
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn new_manager_unlocks_itself_after_an_immediate_crash() {

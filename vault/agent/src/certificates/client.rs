@@ -1,6 +1,6 @@
 //! Sends this node's certificate requests and reports to the managers, whatever its role.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,8 @@ pub(crate) struct CertificateClient {
     /// The latest report for each certificate, until the managers accept it.
     unsent: Mutex<BTreeMap<(TaskId, u8), TaskCertificateReport>>,
     reported: Notify,
+    /// Each task's service or volume, and when the first of its certificates expires.
+    pub(super) expiries: Mutex<BTreeMap<TaskId, (String, u64)>>,
 }
 
 /// A verified response.
@@ -54,8 +56,17 @@ pub(super) struct Fetched {
 }
 
 impl CertificateClient {
+    /// Returns the services and volumes that hold an expired certificate on this node.
+    pub(crate) fn expired(&self) -> BTreeSet<String> {
+        let now_secs = clock::now().secs();
+        let expiries = self.expiries.lock();
+        let expired = expiries.values().filter(|(_, expiry_secs)| *expiry_secs < now_secs);
+        expired.map(|(service, _)| service.clone()).collect()
+    }
+
     pub(crate) fn new(roles: RoleReceiver) -> Self {
         Self {
+            expiries: Mutex::default(),
             roles,
             requests: Semaphore::new(REQUESTS_MAX),
             team_requests: PerKey::default(),
@@ -110,6 +121,7 @@ impl CertificateClient {
 
     /// Discards the queued reports of a task that is stopping.
     pub(super) fn forget(&self, task: TaskId) {
+        self.expiries.lock().remove(&task);
         self.unsent.lock().extract_if((task, 0)..=(task, u8::MAX), |_, _| true).for_each(drop);
     }
 

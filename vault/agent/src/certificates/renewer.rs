@@ -29,6 +29,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The state of one task's renewals.
 pub(crate) struct Renewer {
     task: TaskId,
+    service: String,
     team: String,
     client: Arc<CertificateClient>,
     works: watch::Receiver<Arc<Work>>,
@@ -82,6 +83,10 @@ impl Renewer {
         let assigned_revision = revision_of(&works.borrow(), job.task);
         Self {
             task: job.task,
+            service: job
+                .facts
+                .as_ref()
+                .map_or_else(|| job.task.to_string(), |facts| facts.service_name.clone()),
             team: job.charge.prefix().to_owned(),
             client: Arc::clone(&job.certificates),
             works,
@@ -240,6 +245,9 @@ impl Renewer {
     }
 
     fn report(&mut self) {
+        if let Some(expiry_secs) = self.held.iter().map(|held| held.current.expires_at_secs).min() {
+            self.client.expiries.lock().insert(self.task, (self.service.clone(), expiry_secs));
+        }
         for (slot, held) in self.slots.iter_mut().zip(&self.held) {
             slot.report(self.task, Some(held), &self.client);
         }

@@ -176,7 +176,9 @@ impl Policy {
                 "{subject} already has the {role} role over '{names}' for at least that long"
             ));
         }
-        let ended = self.requests().filter(|one| one.until <= now).map(|one| one.id);
+        // No requester can be at its limit while all requests together are below it.
+        let dropped_by = self.dropped_by(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
+        let ended = self.requests().filter(|one| one.until <= dropped_by).map(|one| one.id);
         for id in ended.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }

@@ -16,7 +16,7 @@ use super::policy_change::{IdentityChange, PolicyChange};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::rights::Rights;
 use super::token::TokenDigest;
-use crate::limits::{PROGRAM_SESSION_NS, PROGRAM_SESSIONS_MAX, SESSION_NS};
+use crate::limits::{PROGRAM_SESSION_NS, SESSION_NS};
 use crate::time::Timestamp;
 
 /// The maximum number of ancestors of a session. Every request looks up each of them.
@@ -82,6 +82,17 @@ impl Session {
     /// Returns the session's public ID. For an access token, this is the token's ID.
     pub fn id(&self) -> String {
         TokenDigest(*self.key.bytes()).to_string()
+    }
+
+    /// Returns the session with an earlier expiry. Its lease moves too, since that limits renewals.
+    pub(super) fn moved_back_to(&self, until: Timestamp) -> Self {
+        let moved_ns = self.until.since(until);
+        let lease = self.lease.map(|lease| Lease {
+            issued_at: lease.issued_at.minus(moved_ns),
+            renewed_at: lease.renewed_at.minus(moved_ns),
+            ..lease
+        });
+        Self { until, lease, ..self.clone() }
     }
 
     /// Returns the remaining lifetime. It is never zero, which Vault's clients read as unlimited.
@@ -198,7 +209,7 @@ impl Policy {
         let mut lease = Lease { parent: Some(parent), issued_at: now, renewed_at: now, terms };
         let until = lease.expiry(0, now);
         lease.terms.ttl_ns = until.nanos().saturating_sub(now.nanos());
-        self.programs.make_room(PROGRAM_SESSIONS_MAX, now);
+        self.make_room_for_program(now);
         let child = Session { lease: Some(lease), ..Session::new(key, by, until) };
         self.programs.insert(identity.name.clone(), child);
         match (self.authenticate(&parent), self.authenticate(&key)) {

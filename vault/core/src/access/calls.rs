@@ -124,6 +124,7 @@ calls! {
     SwarmLeave = 7, "/coffer.v1.Swarm/Leave", CallRule::Socket;
     SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", CallRule::Right(Write, Node);
     SwarmStatus = 9, "/coffer.v1.Swarm/Status", CallRule::Right(See, Cluster);
+    SwarmTime = 480, "/coffer.v1.Swarm/Time", CallRule::Root("the cluster's time decides which credentials work");
     SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
     SwarmApiPort = 475, "/coffer.v1.Swarm/ApiPort", CallRule::Right(See, Cluster);
     SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
@@ -398,6 +399,7 @@ mod tests {
         };
         let roots = [
             Call::SwarmJoin,
+            Call::SwarmTime,
             Call::BackupSave,
             Call::BackupInspect,
             Call::BackupVerify,

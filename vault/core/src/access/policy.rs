@@ -17,6 +17,7 @@ use super::request::AccessRequest;
 use super::role::Role;
 use super::token::TokenDigest;
 use crate::id::ObjectId;
+use crate::state::ExpiryMap;
 use crate::time::Timestamp;
 
 /// A credential that authenticates a caller as an identity.
@@ -50,6 +51,8 @@ pub struct Policy {
     /// The sessions of programs, and all child sessions. Invariant: each session was created with a
     /// login or token that its identity still has.
     pub(super) programs: ProgramSessions,
+    /// Whether the cluster is on hold, so that what has expired is dropped only at a limit.
+    pub(crate) is_on_hold: bool,
 }
 
 /// Returns the policy of a new cluster, in which the socket group has the developer and operator
@@ -80,6 +83,7 @@ impl Policy {
             session_count: 0,
             issuers: OrdMap::new(),
             programs: ProgramSessions::default(),
+            is_on_hold: false,
         }
     }
 
@@ -275,6 +279,51 @@ impl Policy {
             self.credentials.remove(&credential);
         }
         self.session_count = self.session_count.saturating_sub(identity.sessions.len());
+    }
+
+    /// Returns the time by which something must have expired to be dropped from a list that has
+    /// `count` of at most `max` items.
+    pub(super) fn dropped_by(&self, now: Timestamp, count: usize, max: usize) -> Timestamp {
+        if self.is_on_hold && count < max { Timestamp::default() } else { now }
+    }
+
+    /// Passes the expiry of each credential, binding and request through `map`.
+    pub(crate) fn map_expiries(&mut self, map: &mut ExpiryMap<'_>) {
+        let before = self.clone();
+        for identity in before.identities() {
+            let mut changed = Identity::clone(identity);
+            let name = &identity.name;
+            changed.until = map(changed.until, format_args!("identity {name}"));
+            for token in &mut changed.tokens {
+                token.until = map(token.until, format_args!("token {} of {name}", token.digest));
+            }
+            for session in &mut changed.sessions {
+                session.until = map(session.until, format_args!("{name}'s {session}"));
+            }
+            if let Some(invitation) = &mut changed.invitation {
+                invitation.until = map(invitation.until, format_args!("invitation for {name}"));
+            }
+            if changed != **identity {
+                self.put_identity(changed);
+            }
+        }
+        for (name, session) in before.programs.all() {
+            let until = map(session.until, format_args!("{name}'s {session}"));
+            if until != session.until {
+                self.programs.insert(name.clone(), session.moved_back_to(until));
+            }
+        }
+        for binding in before.bindings() {
+            let Binding { subject, role, names, .. } = binding;
+            let until = map(binding.until, format_args!("{subject} as {role} over '{names}'"));
+            if until != binding.until {
+                self.put_binding(Binding { until, ..binding.clone() });
+            }
+        }
+        for request in before.requests() {
+            let until = map(request.until, format_args!("access request {}", request.id));
+            self.put_request(AccessRequest { until, ..request.clone() });
+        }
     }
 
     /// Applies `change` to each identity that matches the predicate.

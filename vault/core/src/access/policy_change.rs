@@ -232,7 +232,9 @@ impl Policy {
         if binding.until <= now {
             return Err(RefusalKind::Invalid.because("a binding's expiry must be in the future"));
         }
-        self.retain_bindings(subject, |other| now < other.until && !other.is(binding));
+        let count = self.bindings_of(subject.as_str()).len();
+        let dropped_by = self.dropped_by(now, count, SUBJECT_BINDINGS_MAX);
+        self.retain_bindings(subject, |other| dropped_by < other.until && !other.is(binding));
         if self.binding_count() >= BINDINGS_MAX {
             let ended =
                 self.bindings().filter(|one| one.until <= now).map(|one| one.subject.clone());
@@ -479,7 +481,8 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&session.key)?;
         identity.invitation = identity.invitation.filter(|open| Some(open.code) != code);
-        identity.sessions.retain(|session| is_kept(session, now));
+        let dropped_by = self.dropped_by(now, identity.sessions.len(), IDENTITY_SESSIONS_MAX);
+        identity.sessions.retain(|session| is_kept(session, dropped_by));
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
             identity.sessions.sort_by_key(|session| session.until);
             identity.sessions.remove(0);

@@ -41,6 +41,10 @@ impl ProgramSessions {
         self.by_key.values().map(Arc::as_ref)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
     pub(super) fn keys_of(&self, name: &SubjectName) -> impl Iterator<Item = &KeyDigest> {
         self.by_identity.get(name).into_iter().flatten().map(|(_, key)| key)
     }

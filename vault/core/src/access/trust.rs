@@ -321,11 +321,16 @@ impl Policy {
         lease: Lease,
     ) -> Result<(), AccessRefusal> {
         self.require_new_key(&session.key)?;
-        self.programs.make_room(PROGRAM_SESSIONS_MAX, lease.issued_at);
+        self.make_room_for_program(lease.issued_at);
         let until = lease.issued_at.plus(lease.terms.ttl_ns).min(session.until);
         self.programs
             .insert(identity.name.clone(), Session { until, lease: Some(lease), ..session });
         Ok(())
+    }
+
+    pub(super) fn make_room_for_program(&mut self, now: Timestamp) {
+        let dropped_by = self.dropped_by(now, self.programs.len(), PROGRAM_SESSIONS_MAX);
+        self.programs.make_room(PROGRAM_SESSIONS_MAX, dropped_by);
     }
 
     /// Adds a token, first removing expired ones to make room.
@@ -347,7 +352,8 @@ impl Policy {
         if self.owner(&Credential::Token(token.digest)).is_some() {
             return invalid("this token already exists");
         }
-        for ended in identity.tokens.extract_if(.., |one| one.until <= now) {
+        let dropped_by = self.dropped_by(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
+        for ended in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
             self.programs
                 .remove_of(&identity.name, |one| one.by == SessionOrigin::Token(ended.digest));
         }

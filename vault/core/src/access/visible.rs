@@ -124,6 +124,7 @@ impl Rights {
         }
         facts.certificates.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
+        facts.certificates.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
         for (_, trouble) in &mut facts.rotations {

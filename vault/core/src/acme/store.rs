@@ -25,8 +25,12 @@ const IDENTIFIER_BYTES: usize = 96;
 pub struct SpentNonces<const KEPT: usize>(pub Vec<Nonce>);
 
 impl<const KEPT: usize> SpentNonces<KEPT> {
-    pub fn spend(&mut self, nonce: Nonce) -> Result<(), Problem> {
-        self.0.retain(|other| other.can_coexist_with(nonce));
+    /// Records a nonce, or refuses a replay. During a hold, nonces that seem to have expired are
+    /// kept while there is room.
+    pub fn spend(&mut self, nonce: Nonce, is_on_hold: bool) -> Result<(), Problem> {
+        if !is_on_hold || self.0.len() >= KEPT {
+            self.0.retain(|other| other.can_coexist_with(nonce));
+        }
         let place = self.0.binary_search(&nonce).err().ok_or_else(Problem::bad_nonce)?;
         let dropped = usize::from(self.0.len() >= KEPT);
         let place = place.checked_sub(dropped).ok_or_else(Problem::bad_nonce)?;
@@ -128,6 +132,13 @@ impl Acme {
         self.expiries.insert((order.expiry_secs, account, Some(id)));
         self.orders.insert((account, id), Arc::clone(&order));
         order
+    }
+
+    /// Makes every order expire by `latest_secs`.
+    pub(crate) fn limit_order_expiries(&mut self, latest_secs: u64) {
+        for order in self.orders.clone().values().filter(|order| order.expiry_secs > latest_secs) {
+            self.put_order(Order { expiry_secs: latest_secs, ..Order::clone(order) });
+        }
     }
 
     pub(crate) fn remove_key(&mut self, id: ObjectId) {

@@ -1,9 +1,6 @@
-//! Estimates the offsets between managers' clocks from request round trips, and determines which
-//! clock is wrong. This module never reads a clock itself.
+//! The offsets between managers' clocks, as `coffer status` reports them.
 
 use std::collections::BTreeMap;
-
-use crate::time::Timestamp;
 
 /// The offset of another clock from this one. It is positive if the other clock is ahead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,20 +10,7 @@ pub struct ClockOffset {
     pub within_ns: u64,
 }
 
-fn signed(ns: u64) -> i64 {
-    i64::try_from(ns).unwrap_or(i64::MAX)
-}
-
 impl ClockOffset {
-    /// Estimates the offset from a request sent at `sent`, whose response arrived `took_ns` later
-    /// and reported the time `theirs`.
-    pub fn measured(sent: Timestamp, took_ns: u64, theirs: Timestamp) -> Self {
-        let within_ns = took_ns.div_ceil(2);
-        let here = sent.plus(within_ns);
-        let ahead_ns = signed(theirs.nanos()).saturating_sub(signed(here.nanos()));
-        Self { ahead_ns, within_ns }
-    }
-
     /// Returns a lower bound on the absolute offset.
     pub fn at_least_ns(self) -> u64 {
         self.ahead_ns.unsigned_abs().saturating_sub(self.within_ns)
@@ -57,27 +41,6 @@ pub fn relative_to_median<K: Ord + Clone>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const SECOND: u64 = 1_000_000_000;
-
-    #[test]
-    fn offset_accounts_for_half_the_round_trip() {
-        let sent = Timestamp::from_nanos(100 * SECOND);
-        for (took_ns, theirs, ahead_ns, at_least) in [
-            (0, 100 * SECOND, 0, 0),
-            (2 * SECOND, 101 * SECOND, 0, 0),
-            (2 * SECOND, 104 * SECOND, 3_000_000_000, 2 * SECOND),
-            (SECOND, 90 * SECOND, -10_500_000_000, 10 * SECOND),
-            // An offset that is smaller than the uncertainty proves nothing.
-            (10 * SECOND, 107 * SECOND, 2_000_000_000, 0),
-        ] {
-            let found = ClockOffset::measured(sent, took_ns, Timestamp::from_nanos(theirs));
-            assert_eq!(found.ahead_ns, ahead_ns, "{took_ns} {theirs}");
-            assert_eq!(found.at_least_ns(), at_least, "{took_ns} {theirs}");
-        }
-        let far = ClockOffset::measured(sent, 0, Timestamp::from_nanos(u64::MAX));
-        assert!(far.ahead_ns > 0, "an extreme offset must not wrap around");
-    }
 
     #[test]
     fn offset_is_truncated_to_milliseconds() {

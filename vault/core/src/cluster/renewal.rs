@@ -1,61 +1,9 @@
-//! Decides whether a manager should renew its certificate now. Renewal must be due, and the
-//! manager's clock must not be too far ahead. Otherwise, nodes with correct clocks would see the
-//! new certificate as not yet valid.
+//! Limits how often a node renews its certificate.
 
 use std::collections::BTreeMap;
 
-use crate::cluster::clocks::{ClockOffset, relative_to_median};
 use crate::id::NodeId;
-use crate::limits::{RENEW_AHEAD_MAX_NS, RENEWALS_MAX, RENEWALS_WINDOW_SECS};
-
-/// A decision about renewing a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RenewalDecision {
-    /// Renewal is due in this many seconds.
-    Later(u64),
-    Now,
-    /// No other manager's clock has been measured yet.
-    ClocksUnknown,
-    /// The local clock is this many nanoseconds ahead of the others.
-    ClockAhead(u64),
-}
-
-/// Decides whether to renew, given the local time and the other managers' clock offsets.
-pub fn judge(
-    now_secs: u64,
-    due_secs: u64,
-    is_alone: bool,
-    others: &BTreeMap<String, ClockOffset>,
-) -> RenewalDecision {
-    if now_secs < due_secs {
-        return RenewalDecision::Later(due_secs.saturating_sub(now_secs));
-    }
-    if is_alone {
-        return RenewalDecision::Now;
-    }
-    if others.is_empty() {
-        return RenewalDecision::ClocksUnknown;
-    }
-    let ahead_ns = ahead(others);
-    if ahead_ns > RENEW_AHEAD_MAX_NS {
-        RenewalDecision::ClockAhead(ahead_ns)
-    } else {
-        RenewalDecision::Now
-    }
-}
-
-/// Returns how far the local clock is ahead of the median, or of the other clock if there are only
-/// two.
-fn ahead(others: &BTreeMap<String, ClockOffset>) -> u64 {
-    let own = None;
-    let measured = others.iter().map(|(id, difference)| (Some(id), *difference));
-    let measured: BTreeMap<_, _> = measured.chain([(own, ClockOffset::default())]).collect();
-    let ahead_ns = match others.values().next() {
-        Some(other) if others.len() == 1 => other.ahead_ns.saturating_neg(),
-        _ => relative_to_median(&measured).get(&own).map_or(0, |difference| difference.ahead_ns),
-    };
-    u64::try_from(ahead_ns).unwrap_or(0)
-}
+use crate::limits::{RENEWALS_MAX, RENEWALS_WINDOW_SECS};
 
 /// A per-node rate limit on certificate renewals, each of which costs a Raft command and an audit
 /// record.
@@ -78,19 +26,12 @@ impl Renewals {
 }
 
 fn is_recent(since_secs: u64, now_secs: u64) -> bool {
-    now_secs.saturating_sub(since_secs) < RENEWALS_WINDOW_SECS
+    now_secs.abs_diff(since_secs) < RENEWALS_WINDOW_SECS
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const HOUR: i64 = 3_600_000_000_000;
-
-    fn others(ahead_ns: &[i64]) -> BTreeMap<String, ClockOffset> {
-        let difference = |ahead_ns: &i64| ClockOffset { ahead_ns: *ahead_ns, within_ns: 0 };
-        ahead_ns.iter().enumerate().map(|(at, one)| (at.to_string(), difference(one))).collect()
-    }
 
     // Covers case 55 in docs/attacks.md.
     #[test]
@@ -108,32 +49,10 @@ mod tests {
     }
 
     #[test]
-    fn renewal_waits_until_due_and_clock_is_not_ahead() {
-        let limit = i64::try_from(RENEW_AHEAD_MAX_NS).expect("half an hour fits in an i64");
-        for (now, is_alone, clocks, verdict) in [
-            (99, false, &[0, 0][..], RenewalDecision::Later(1)),
-            (99, true, &[], RenewalDecision::Later(1)),
-            (100, true, &[], RenewalDecision::Now),
-            (100, false, &[], RenewalDecision::ClocksUnknown),
-            (100, false, &[0, 0], RenewalDecision::Now),
-            // Another manager's clock is wrong, not this one.
-            (100, false, &[0, -HOUR], RenewalDecision::Now),
-            (100, false, &[-HOUR, 0], RenewalDecision::Now),
-            (100, false, &[-HOUR, -HOUR], RenewalDecision::ClockAhead(HOUR.unsigned_abs())),
-            (100, false, &[-limit, -limit], RenewalDecision::Now),
-            (
-                100,
-                false,
-                &[-limit - 1, -limit - 1],
-                RenewalDecision::ClockAhead(RENEW_AHEAD_MAX_NS + 1),
-            ),
-            // A slow clock is harmless: the certificate just expires early.
-            (100, false, &[HOUR, HOUR], RenewalDecision::Now),
-            // With two clocks, there is no way to tell which is wrong.
-            (100, false, &[-HOUR], RenewalDecision::ClockAhead(HOUR.unsigned_abs())),
-            (100, false, &[HOUR], RenewalDecision::Now),
-        ] {
-            assert_eq!(judge(now, 100, is_alone, &others(clocks)), verdict, "{now} {clocks:?}");
-        }
+    fn renewal_limit_resets_when_the_time_is_set_back() {
+        let mut renewals = Renewals::default();
+        let node = NodeId::from_entropy([1; 17]);
+        (0..RENEWALS_MAX).for_each(|_| renewals.count(node, 1_000_000));
+        assert!(renewals.may(node, 100));
     }
 }

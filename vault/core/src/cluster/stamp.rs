@@ -1,164 +1,198 @@
-//! The timestamps that the leader assigns to commands. Clock readings are passed in as arguments.
+//! Derives the cluster's time from the voters' clocks. Clock readings are passed in as arguments.
 //!
-//! Timestamps never go backward. They run at most a few seconds ahead of real elapsed time, unless
-//! a majority of the managers' clocks agree on a jump. A single manager is its own majority, so a
-//! jump in its clock must persist for a while before it is trusted.
+//! The cluster's time follows the clocks forward as far as a majority of them has reached, and
+//! otherwise advances with the steady clock. A manager remembers only the timestamps in the log, so
+//! a wrong clock that never reached the log is forgotten as soon as it is corrected.
 
-use crate::limits::{CLOCK_JUMP_SETTLE_NS, STAMP_AHEAD_NS, STARTUP_CLOCK_GAP_NS_MAX};
+use std::collections::BTreeMap;
+
+use super::clocks::ClockOffset;
+use crate::limits::{CLOCK_JUMP_SETTLE_NS, CLOCK_READING_TTL_NS, CLOCK_WRONG_NS, STAMP_AHEAD_NS};
 use crate::time::Timestamp;
 
-/// Readings of all clocks, taken at the same moment.
-#[derive(Clone, Copy, Debug)]
-pub struct Readings<'a> {
-    /// This node's monotonic clock, which has an arbitrary origin.
-    pub steady_ns: u64,
-    /// This node's wall clock.
+/// A wall clock's time, and this node's steady clock at the same moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Reading {
     pub wall: Timestamp,
-    /// The number of managers, including this one.
-    pub managers: usize,
-    /// The wall clocks of the other managers that were reachable.
-    pub others: &'a [Timestamp],
+    pub steady_ns: u64,
 }
 
-/// The status of this node's wall clock, compared with the time elapsed since earlier timestamps.
+/// The times that a manager works with, all taken at the same moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockStatus {
-    Fine,
-    Ahead { by_ns: u64 },
-    Behind { by_ns: u64 },
+pub struct Times {
+    /// The era that `stamp` belongs to.
+    pub era: u32,
+    /// The timestamp for a new command.
+    pub stamp: Timestamp,
+    /// The time at which to refuse what has expired. It differs from `stamp` only after a restart,
+    /// until other clocks are known.
+    pub now: Timestamp,
+    /// The time for dates that outsiders write or check: the local clock, unless it is outvoted.
+    pub wall: Timestamp,
+    /// The median of the voters' clocks, if a majority of them is known.
+    pub median: Option<Timestamp>,
+    pub is_outvoted: bool,
 }
 
-/// A timestamp, and the clock's status when it was issued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamped {
-    pub at: Timestamp,
-    pub clock: ClockStatus,
-    /// Whether timestamps follow this node's wall clock rather than monotonic elapsed time.
-    pub is_followed: bool,
-}
-
-/// A generator of timestamps that never decrease.
-#[derive(Clone, Debug, Default)]
+/// One manager's knowledge of the clocks and of the newest timestamp in the log.
+#[derive(Debug, Default)]
 pub struct Stamper {
-    last: Timestamp,
-    /// The latest reference point that maps the monotonic clock to timestamps, or `None` right
-    /// after startup.
-    anchor: Option<Anchor>,
-    /// The monotonic clock's reading at the last timestamp.
-    last_steady_ns: u64,
-    jump: Option<Jump>,
+    era: u32,
+    /// The newest timestamp, and when this manager first saw it.
+    last: Reading,
+    /// Whether the cluster has been seen running. Until then, the age of `last` is unknown.
+    has_resumed: bool,
+    /// Whether a majority of the clocks is behind the cluster's time.
+    is_slowed: bool,
+    is_voter: bool,
+    other_voters: Vec<u64>,
+    /// The other managers' clocks by Raft ID, each with its margin of error.
+    peers: BTreeMap<u64, (Reading, u64)>,
+    /// The first reading after a jump that a lone voter has not followed yet.
+    jump: Option<Reading>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Anchor {
-    at: Timestamp,
-    steady_ns: u64,
+impl Reading {
+    /// Returns the time on this clock at a later steady time, unless it has jumped since.
+    fn at(self, steady_ns: u64) -> Timestamp {
+        self.wall.plus(steady_ns.saturating_sub(self.steady_ns))
+    }
 }
 
-/// A jump in the wall clock: when it was first seen, and the time it jumped to.
-#[derive(Clone, Copy, Debug)]
-struct Jump {
-    seen_ns: u64,
-    course: Anchor,
-}
-
-impl Anchor {
-    /// Returns the expected wall time at a later monotonic reading, assuming no jumps.
-    fn later(self, steady_ns: u64) -> Timestamp {
-        self.at.plus(steady_ns.saturating_sub(self.steady_ns))
+impl Times {
+    /// Returns how far the cluster's time is ahead of the median clock, if that is known.
+    pub fn lead_ns(&self) -> Option<u64> {
+        self.median.map(|median| self.stamp.since(median))
     }
 }
 
 impl Stamper {
-    /// Records a timestamp that came from another manager or from the log.
-    pub fn observe(&mut self, steady_ns: u64, stamped: Timestamp) {
-        if stamped > self.last {
-            (self.last, self.last_steady_ns) = (stamped, steady_ns);
+    /// Records the era and the timestamp of the newest applied entry.
+    pub fn observe(&mut self, era: u32, applied: Reading) {
+        if (era, applied.wall) > (self.era, self.course(applied.steady_ns))
+            || self.last.wall == Timestamp::default()
+        {
+            self.era = era;
+            self.last = applied;
         }
     }
 
-    /// Returns the next timestamp.
-    pub fn stamp(&mut self, now: Readings<'_>) -> Stamped {
-        let Some(anchor) = self.anchor else { return self.first(now) };
-        let expected = anchor.later(now.steady_ns);
-        let passed = now.steady_ns.saturating_sub(self.last_steady_ns);
-        let off = apart(now.wall, expected) > STAMP_AHEAD_NS;
-        let is_followed = !off || self.trusts_jump(now);
-        if !off {
-            self.jump = None;
-        }
-        let clock = self.verdict(now.wall, expected);
-        if off && is_followed {
-            self.jump = None;
-            self.anchor = Some(Anchor { at: now.wall, steady_ns: now.steady_ns });
-        }
-        let target = if is_followed { now.wall } else { expected };
-        // If the clock jumped and the jump is trusted, follow it fully. Otherwise, limit how far
-        // the timestamp can advance beyond the elapsed time.
-        let most = self.last.plus(passed).plus(STAMP_AHEAD_NS);
-        let target = if off && is_followed { target } else { target.min(most) };
-        // If the clock is behind the last timestamp, advance at half speed until it catches up.
-        let at = if target < self.last { self.last.plus(passed / 2) } else { target };
-        self.record_stamp(now, at);
-        Stamped { at, clock, is_followed }
+    /// Sets the voters' Raft IDs. `local` is this manager's.
+    pub fn set_voters(&mut self, local: u64, mut voters: Vec<u64>) {
+        self.is_voter = voters.contains(&local);
+        voters.retain(|voter| *voter != local);
+        self.other_voters = voters;
     }
 
-    /// Returns the first timestamp after startup, when the time elapsed since the previous one is
-    /// unknown.
-    fn first(&mut self, now: Readings<'_>) -> Stamped {
-        let is_followed = is_majority(now);
-        let (last, at) = (self.last, self.last.max(now.wall));
-        let away = if last == Timestamp::default() { 0 } else { apart(now.wall, last) };
-        let clock = match now.wall >= last {
-            true if away > STARTUP_CLOCK_GAP_NS_MAX => ClockStatus::Ahead { by_ns: away },
-            false if away > STAMP_AHEAD_NS => ClockStatus::Behind { by_ns: away },
-            _ => ClockStatus::Fine,
+    /// Records another manager's clock, which was read within `error_ns` of the steady time.
+    pub fn record_peer(&mut self, raft_id: u64, reading: Reading, error_ns: u64) {
+        self.peers.retain(|_, (other, _)| is_recent(*other, reading.steady_ns));
+        self.peers.insert(raft_id, (reading, error_ns));
+    }
+
+    /// Records that the log has caught up with any outage before this manager started.
+    pub fn resume(&mut self) {
+        self.has_resumed = true;
+    }
+
+    /// Returns how far another manager's clock is ahead of the local one, if it was read recently.
+    pub fn offset_of(&self, raft_id: u64, local: Reading) -> Option<ClockOffset> {
+        let (reading, within_ns) = *self.peers.get(&raft_id)?;
+        let ahead_ns = reading.at(local.steady_ns).signed_since(local.wall);
+        is_recent(reading, local.steady_ns).then_some(ClockOffset { ahead_ns, within_ns })
+    }
+
+    /// Returns the current times, given the local clocks.
+    pub fn times(&mut self, local: Reading) -> Times {
+        let course = self.course(local.steady_ns);
+        let mut clocks = self.voters_clocks(local);
+        let voters = self.other_voters.len().saturating_add(self.is_voter.into());
+        let behind = clocks.partition_point(|clock| *clock < course);
+        self.set_slowed(behind > voters / 2, Reading { wall: course, ..local });
+        let reached = clocks.iter().rev().nth(voters / 2).copied();
+        let target = match reached {
+            // No cluster has been created yet, or this manager has not received its state.
+            _ if self.last.wall == Timestamp::default() => Some(local.wall),
+            Some(_) if !self.has_resumed => resumed_at(&clocks, self.last.wall),
+            Some(_) if self.is_voter && voters == 1 => self.follow_alone(local, course),
+            reached => reached,
         };
-        let at = if is_followed { at } else { last };
-        let course = if is_followed { now.wall } else { last };
-        self.anchor = Some(Anchor { at: course, steady_ns: now.steady_ns });
-        self.record_stamp(now, at);
-        Stamped { at, clock, is_followed }
-    }
+        // Prefer the local clock when it agrees, because the others are known only approximately.
+        let target = target.map(|at| if is_near(at, local.wall) { local.wall } else { at });
+        let stamp = target.map_or(course, |at| at.max(course));
+        let is_unsure = reached.is_none() && !self.has_resumed;
 
-    /// Returns whether to trust a jump in the wall clock.
-    fn trusts_jump(&mut self, now: Readings<'_>) -> bool {
-        let here = Anchor { at: now.wall, steady_ns: now.steady_ns };
-        let same = self
-            .jump
-            .filter(|jump| apart(jump.course.later(now.steady_ns), now.wall) <= STAMP_AHEAD_NS);
-        let jump = same.unwrap_or(Jump { seen_ns: now.steady_ns, course: here });
-        self.jump = Some(jump);
-        let held = now.steady_ns.saturating_sub(jump.seen_ns);
-        is_majority(now) && (now.managers > 1 || held >= CLOCK_JUMP_SETTLE_NS)
-    }
-
-    fn verdict(&self, wall: Timestamp, expected: Timestamp) -> ClockStatus {
-        let ahead = wall.nanos().saturating_sub(expected.nanos());
-        let behind = expected.max(self.last).nanos().saturating_sub(wall.nanos());
-        if ahead > STAMP_AHEAD_NS {
-            ClockStatus::Ahead { by_ns: ahead }
-        } else if behind > STAMP_AHEAD_NS {
-            ClockStatus::Behind { by_ns: behind }
-        } else {
-            ClockStatus::Fine
+        // The cluster's time breaks a tie, such as between the clocks of two managers.
+        if clocks.len().is_multiple_of(2) {
+            clocks.insert(clocks.partition_point(|clock| *clock < stamp), stamp);
+        }
+        let median = reached.and(clocks.get(clocks.len() / 2)).copied();
+        let outvoting = median.filter(|median| median.distance(local.wall) > CLOCK_WRONG_NS);
+        Times {
+            era: self.era,
+            stamp,
+            now: if is_unsure { stamp.max(local.wall) } else { stamp },
+            wall: outvoting.unwrap_or(local.wall),
+            median,
+            is_outvoted: outvoting.is_some(),
         }
     }
 
-    fn record_stamp(&mut self, now: Readings<'_>, at: Timestamp) {
-        self.last = at;
-        self.last_steady_ns = now.steady_ns;
+    /// Advances the newest timestamp by the steady clock. While slowed, it loses 0.1 %, so that
+    /// clocks that were set back by a few seconds catch up with it.
+    fn course(&self, steady_ns: u64) -> Timestamp {
+        let elapsed_ns = steady_ns.saturating_sub(self.last.steady_ns);
+        let lost_ns = if self.is_slowed { elapsed_ns / 1_000 } else { 0 };
+        self.last.wall.plus(elapsed_ns.saturating_sub(lost_ns))
+    }
+
+    fn set_slowed(&mut self, is_slowed: bool, now: Reading) {
+        if is_slowed != self.is_slowed && self.last.wall != Timestamp::default() {
+            self.is_slowed = is_slowed;
+            self.last = now;
+        }
+    }
+
+    /// Returns the times on the voters' clocks that are known, earliest first.
+    fn voters_clocks(&self, local: Reading) -> Vec<Timestamp> {
+        let peers = self.other_voters.iter().filter_map(|voter| self.peers.get(voter));
+        let recent = peers.filter(|(reading, _)| is_recent(*reading, local.steady_ns));
+        let mut clocks: Vec<_> = recent.map(|(reading, _)| reading.at(local.steady_ns)).collect();
+        clocks.extend(self.is_voter.then_some(local.wall));
+        clocks.sort_unstable();
+        clocks
+    }
+
+    /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask, so
+    /// it waits to see whether the jump is corrected.
+    fn follow_alone(&mut self, local: Reading, course: Timestamp) -> Option<Timestamp> {
+        if local.wall.since(course) > STAMP_AHEAD_NS {
+            let same_jump = self.jump.filter(|jump| is_near(jump.at(local.steady_ns), local.wall));
+            let jump = self.jump.insert(same_jump.unwrap_or(local));
+            if local.steady_ns.saturating_sub(jump.steady_ns) < CLOCK_JUMP_SETTLE_NS {
+                return None;
+            }
+        }
+        self.jump = None;
+        self.observe(self.era, local);
+        Some(local.wall)
     }
 }
 
-/// Returns whether a majority of the managers' clocks agree with this one.
-fn is_majority(now: Readings<'_>) -> bool {
-    let agree = now.others.iter().filter(|other| apart(**other, now.wall) <= STAMP_AHEAD_NS);
-    agree.count().saturating_add(1) > now.managers / 2
+/// Returns the time at which a cluster resumes after an outage: the median of the clocks that are
+/// not behind its last timestamp, or the earlier of the middle two.
+fn resumed_at(sorted_clocks: &[Timestamp], last: Timestamp) -> Option<Timestamp> {
+    let behind = sorted_clocks.partition_point(|clock| last.since(*clock) > CLOCK_WRONG_NS);
+    let plausible = sorted_clocks.get(behind..)?;
+    plausible.get(plausible.len().saturating_sub(1) / 2).copied()
 }
 
-fn apart(a: Timestamp, b: Timestamp) -> u64 {
-    a.nanos().abs_diff(b.nanos())
+fn is_near(a: Timestamp, b: Timestamp) -> bool {
+    a.distance(b) <= STAMP_AHEAD_NS
+}
+
+fn is_recent(reading: Reading, steady_ns: u64) -> bool {
+    steady_ns.saturating_sub(reading.steady_ns) < CLOCK_READING_TTL_NS
 }
 
 #[cfg(test)]

@@ -4,6 +4,19 @@ use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, first_of, warnin
 use crate::state::CertificateTroubles;
 use crate::time::approximate;
 
+/// Returns a worker's warning about the services and volumes whose certificates have expired on it.
+pub fn expired_here(holders: &[String]) -> Option<Warning> {
+    let named = first_of(holders, SERVICES_SHOWN);
+    (!holders.is_empty()).then(|| {
+        warning(
+            false,
+            format!("these services or volumes hold an expired certificate on this node: {named}"),
+            "certificates are renewed once this node reaches the managers; check its connection and its clock",
+            Topic::listing("certificates-expired", holders),
+        )
+    })
+}
+
 /// Adds the warnings. None is urgent, because the cluster itself does not use these certificates.
 pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
     if let Some(first) = troubles.failing.first() {
@@ -22,6 +35,17 @@ pub(super) fn warn(troubles: &CertificateTroubles, all: &mut Vec<Warning>) {
             format!("these services or volumes may still be using an expiring or revoked certificate: {named}"),
             "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
             Topic::listing("certificates-not-loaded", &troubles.unloaded),
+        ));
+    }
+    if !troubles.cut_off.is_empty() {
+        let holders: Vec<_> =
+            troubles.cut_off.iter().map(|(service, node)| format!("{service} on {node}")).collect();
+        let named = first_of(&holders, SERVICES_SHOWN);
+        all.push(warning(
+            false,
+            format!("these may still be running with an expired certificate, on nodes that are down: {named}"),
+            "reconnect those nodes so that they can renew. If one is gone for good, remove it with coffer node rm",
+            Topic::listing("certificates-cut-off", &holders),
         ));
     }
     if !troubles.overdue.is_empty() {

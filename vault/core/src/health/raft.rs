@@ -1,11 +1,15 @@
 //! Warnings about the leader, the managers and their roles.
 
 use super::{Facts, NO_LEADER, Topic, Warning, warning};
-use crate::limits::CAUGHT_UP_ENTRIES;
+use crate::limits::{CAUGHT_UP_ENTRIES, STUCK_MS};
 use crate::node::membership::{MembershipView, Obstacle};
 use crate::node::peer_set::Exclusion;
 
 pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
+    if facts.conflict_index.is_some() && facts.exclusion.is_none() {
+        // The conflict has its own warning, and explains why this manager sees no leader.
+        return;
+    }
     if let Some([one, other]) = &facts.dispute {
         return all.push(warning(
             true,
@@ -33,7 +37,16 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             "use another manager or --stale; if this persists, check this manager's disk and network",
             Topic::on("reads-failing", &facts.hostname),
         )),
-        Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
+        Some(Exclusion::Removed(_) | Exclusion::OldKey(_)) | None if facts.has_leader => {}
+        Some(Exclusion::OldKey(addr)) => all.push(warning(
+            true,
+            format!("this manager has to rejoin: its disk is an old copy, with a key that the manager at {addr} no longer accepts"),
+            format!(
+                "on a working manager, run coffer node demote {0} and coffer node rm {0}; then run coffer swarm leave --force on this node, and join again",
+                facts.hostname
+            ),
+            Topic::on("manager-outdated", &facts.hostname),
+        )),
         Some(Exclusion::Removed(addr)) => all.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
@@ -66,7 +79,8 @@ fn missing(hostnames: &[String]) -> String {
 
 pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
-    for manager in &facts.managers {
+    // A manager with a conflict reports that itself. Demoting it at once would erase its data.
+    for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
         let name = &manager.hostname;
         if manager.is_down() {
             // Use the node ID in the hint, because a machine that was wiped and then rejoined
@@ -80,6 +94,13 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
                     unlock_hint(facts, name)
                 ),
                 Topic::on("manager-unreachable", name),
+            ));
+        } else if manager.is_voter && manager.stuck_ms >= Some(STUCK_MS) {
+            all.push(warning(
+                true,
+                format!("manager {name} responds, but is not catching up with the leader"),
+                format!("check the cofferd log on {name} and on the leader, and the disk and network of both"),
+                Topic::on("manager-stuck", name),
             ));
         } else if manager
             .matched

@@ -14,10 +14,12 @@ fn healthy() -> Facts {
         certificate_expiry_secs: 100 * 86_400,
         certificate_lifetime_secs: 100 * 86_400,
         clock: Some(ClockOffset::default()),
-        node: None,
+        ..ManagerFacts::default()
     };
     Facts {
         now_secs: 3_600,
+        time: TimeFacts { now: Timestamp::from_secs(3_600), ..TimeFacts::default() },
+        conflict_index: None,
         hostname: "a".into(),
         has_leader: true,
         has_failed_read: false,
@@ -308,6 +310,7 @@ fn missing_backup_schedule_warns_after_a_day() {
         (NO_BACKUPS_WARN_SECS * 9, true, false),
     ] {
         let mut facts = Facts { now_secs: 10 * 86_400, ..healthy() };
+        facts.time.now = Timestamp::from_secs(facts.now_secs);
         facts.founded_secs = facts.now_secs - age_secs;
         if is_scheduled {
             facts.backups = never_made();
@@ -372,4 +375,46 @@ fn responsive_new_manager_is_not_reported_down() {
     assert_eq!(warnings(&facts), []);
     facts.managers[3].has_missed_call = true;
     assert!(warnings(&facts)[0].hint.contains(&format!("coffer node demote {id}")));
+}
+
+#[test]
+fn differing_manager_is_named_if_a_majority_agrees() {
+    let digest = |index, version: &str, byte| StateDigest {
+        index,
+        version: version.into(),
+        digest: vec![byte],
+    };
+    let old = || digest(5, "1", 0);
+    for (digests, expected) in [
+        ([vec![old()], vec![old()], vec![]], None),
+        (
+            [vec![old()], vec![old()], vec![digest(5, "1", 1)]],
+            Some("the data of manager c differs"),
+        ),
+        ([vec![old()], vec![], vec![digest(5, "1", 1)]], Some("managers a, c have different data")),
+        // Only digests of the same entry by the same version can be compared.
+        ([vec![old()], vec![old()], vec![digest(6, "1", 1)]], None),
+        ([vec![old()], vec![old()], vec![digest(5, "2", 1)]], None),
+        // The warning stays while the manager that differs is still computing the next digest.
+        (
+            [
+                vec![digest(6, "1", 0), old()],
+                vec![digest(6, "1", 0), old()],
+                vec![digest(5, "1", 1)],
+            ],
+            Some("the data of manager c differs"),
+        ),
+    ] {
+        let mut facts = healthy();
+        facts
+            .managers
+            .iter_mut()
+            .zip(digests)
+            .for_each(|(manager, digests)| manager.digests = digests);
+        let found = warnings(&facts);
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+        assert!(
+            found.iter().zip(expected).all(|(it, text)| it.is_urgent && it.text.starts_with(text))
+        );
+    }
 }

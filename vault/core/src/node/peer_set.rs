@@ -149,6 +149,8 @@ pub struct ProbeReply {
     /// Whether the peer reports that this node's record was deleted too. In that case, the node
     /// cannot continue as a worker.
     pub reports_deletion: bool,
+    /// Whether the peer lists this manager, but only with a newer peer key than it has.
+    pub reports_old_key: bool,
 }
 
 impl ProbeReply {
@@ -167,13 +169,18 @@ pub enum Exclusion {
     Superseded(String),
     /// The manager at this address reports that this manager was removed.
     Removed(String),
+    /// The manager at this address knows a newer peer key, so this disk is an old copy.
+    OldKey(String),
 }
 
 /// Returns the most serious report of this manager's exclusion, if any. A newer cluster outranks a
 /// removal.
 pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
     let reports = replies.iter().filter(|reply| reply.has_later_epoch || reply.reports_removal);
-    let reply = reports.max_by_key(|reply| reply.has_later_epoch)?;
+    let Some(reply) = reports.max_by_key(|reply| reply.has_later_epoch) else {
+        let reply = replies.iter().find(|reply| reply.reports_old_key)?;
+        return Some(Exclusion::OldKey(reply.addr.clone()));
+    };
     let addr = reply.addr.clone();
     Some(if reply.has_later_epoch { Exclusion::Superseded(addr) } else { Exclusion::Removed(addr) })
 }

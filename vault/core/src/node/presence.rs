@@ -104,6 +104,12 @@ impl Presence {
         changed.collect()
     }
 
+    /// Returns whether a node was heard from within `limit`. The election counts as hearing it.
+    pub fn was_heard_within(&self, id: NodeId, limit: Duration, now: Duration) -> bool {
+        let last = self.heard.get(&id).map_or(self.leads_since, |session| session.at);
+        now.saturating_sub(last) < limit
+    }
+
     /// Returns whether a node has missed too many heartbeats. A node that has not yet connected to
     /// this leader gets more time.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {

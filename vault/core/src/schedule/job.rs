@@ -106,13 +106,14 @@ impl<'a> Planner<'a> {
         let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
         let most = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
         let mut room = most.saturating_sub(busy);
+        let is_paused = self.state.is_run_paused(job);
         for slot in slots {
             self.trim(job, &slot.tasks);
             let (staying, is_ending) = self.classify_tasks(job, slot);
             for task in &staying {
                 self.stop_if_old(job, task);
             }
-            if !staying.is_empty() || is_ending {
+            if !staying.is_empty() || is_ending || is_paused {
                 continue;
             }
             match stage(job, &slot.tasks) {

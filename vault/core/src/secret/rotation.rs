@@ -73,8 +73,9 @@ pub struct Rotation {
     pub schedule: Schedule,
     /// The identity or group whose rights the schedule uses, or `None` for root.
     pub author: Option<SubjectName>,
-    /// Whether the secret was restored or undeleted, and no operator has resumed the schedule.
-    pub is_paused: bool,
+    /// The log index at which the secret was restored or undeleted, until an operator resumes the
+    /// schedule.
+    pub paused_index: Option<u64>,
     /// The version of the last successful round, or else the one that the schedule began with.
     pub trusted_version: u32,
     /// The log index of the job's last run that was canceled. The scheduler may create that

@@ -35,8 +35,10 @@ pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 /// A log entry: an action, the time at which the leader accepted it, and the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The time on the leader's clock. `State::apply` keeps the cluster's time from going backward.
+    /// The cluster's time on the leader. `State::apply` keeps it from going backward.
     pub at: Timestamp,
+    /// The era of `at`. It is outdated if the time was set back while the command was on its way.
+    pub era: u32,
     /// Set if the client asked for retries to be deduplicated.
     pub request: Option<RequestId>,
     /// The caller, or `None` for the daemon's own commands.

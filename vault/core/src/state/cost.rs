@@ -13,6 +13,7 @@ use crate::id::ObjectId;
 use crate::kv::KvAction;
 use crate::secret::fields::Form;
 use crate::secret::version_bytes;
+use crate::state::command::ClusterAction;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 use crate::workload::CertAction;
 
@@ -90,6 +91,7 @@ impl State {
                 CertAction::Sweep(_) | CertAction::Renew(_) | CertAction::RemoveProfile(_),
             )
             | Action::Acme(AcmeAction::RemoveKey(_) | AcmeAction::CreateKey { .. })
+            | Action::Cluster(ClusterAction::Time(_))
             | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,
         };

@@ -122,8 +122,9 @@ impl Issued {
     }
 
     /// Revokes a node's unexpired certificates, optionally only those for one role.
-    fn revoke(&mut self, now: Timestamp, node: &Node, role: Option<Role>) {
-        let now_secs = now.secs();
+    /// Only those that had expired by the `trusted` time count as expired.
+    fn revoke(&mut self, now: Timestamp, trusted: Timestamp, node: &Node, role: Option<Role>) {
+        let trusted_secs = trusted.secs();
         let role = role.map(|role| match role {
             Role::Worker => leaf::Role::Worker,
             Role::Manager => leaf::Role::Manager,
@@ -138,14 +139,15 @@ impl Issued {
         // dropped from the log of issued certificates.
         let last = CertificateSummary::of(&node.certificate);
         let all = self.kept.values().map(|record| &record.facts).chain([&last]);
-        let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > now_secs);
+        let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > trusted_secs);
         let taken: Vec<_> =
             concerned.map(|facts| (facts.serial.clone(), facts.not_after_secs)).collect();
         for (serial, expiry_secs) in taken {
-            self.revoked.entry(serial).or_insert(Revoked { at_secs: now_secs, expiry_secs });
+            self.revoked.entry(serial).or_insert(Revoked { at_secs: now.secs(), expiry_secs });
         }
-        let is_over =
-            |revoked: &Revoked| revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
+        let is_over = |revoked: &Revoked| {
+            revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= trusted_secs
+        };
         let over = self.revoked.iter().filter(|(_, revoked)| is_over(revoked));
         for serial in over.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
             self.revoked.remove(&serial);
@@ -181,7 +183,7 @@ impl State {
     /// Revokes a node's certificates, optionally only those for one role.
     pub(super) fn revoke_certificates(&mut self, at: Timestamp, id: NodeId, role: Option<Role>) {
         let Some(node) = self.nodes.get(&id).cloned() else { return };
-        self.issued.revoke(at, &node, role);
+        self.issued.revoke(at, self.trusted_time(at), &node, role);
     }
 }
 

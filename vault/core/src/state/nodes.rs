@@ -313,7 +313,7 @@ impl State {
         self.revoke_certificates(stamp.at, id, None);
         self.nodes.remove(&id);
         self.volume_reports.set(id, VolumeReport::default());
-        self.forget_removed(stamp.at.secs());
+        self.forget_removed(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);
         stamp.event(ObjectKind::Node, EventAction::Remove, id.object(), node.hostname.as_str());
         self.workload_index = stamp.index;

@@ -9,6 +9,7 @@ use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
 use crate::catalog::registration::Registration;
 use crate::cluster::Cluster;
+use crate::cluster::hold::TimeHistory;
 use crate::cluster::join_token::Token;
 use crate::cluster::pending_actions::PendingActions;
 use crate::id::{NodeId, ObjectId};
@@ -51,6 +52,11 @@ impl StateBuilder {
         self.0.epoch = epoch;
         // Assume that no rotation is in progress unless a later record says so.
         self.0.wanted_epoch = epoch;
+    }
+
+    /// Returns the record of jumps in the cluster's time for the caller to fill in.
+    pub fn time_history(&mut self) -> &mut TimeHistory {
+        &mut self.0.time
     }
 
     /// Restores the index of the catalog's last change.
@@ -188,6 +194,7 @@ impl StateBuilder {
     /// Returns the restored state.
     pub fn finish(mut self) -> State {
         self.0.nodes.take_catalog_change();
+        self.0.share_hold();
         self.0
     }
 }

@@ -214,6 +214,7 @@ impl State {
             Action::Cluster(ClusterAction::Root(_)) => {
                 Some("change the cluster's root certificate or its signer")
             }
+            Action::Cluster(ClusterAction::Time(_)) => Some("change the cluster's time"),
             Action::Cluster(ClusterAction::Backup(_)) => {
                 Some("schedule backups, which hold every secret")
             }

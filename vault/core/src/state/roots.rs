@@ -131,7 +131,7 @@ impl State {
         Ok(())
     }
 
-    fn ask(&mut self, stamp: &Stamp, nodes: &[NodeId]) -> Outcome {
+    pub(super) fn ask(&mut self, stamp: &Stamp, nodes: &[NodeId]) -> Outcome {
         for id in nodes {
             let asked_secs = Some(stamp.at.secs());
             self.set_trust(*id, |trust| NodeTrust { asked_secs, ..trust });

@@ -15,6 +15,7 @@ use crate::secret::canary::Failure;
 use crate::secret::rollout::can_be_tried;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
 use crate::secret::{Class, Versioned};
+use crate::service::Service;
 use crate::service::task::TaskState;
 use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
 use crate::time::Timestamp;
@@ -83,6 +84,15 @@ impl State {
         Err(invalid(format!(
             "an older version of secret {name} is still in use, and its rotation job would disable it after this change. Update its holders (coffer secret versions {name}), or remove the schedule with --rotate-off"
         )))
+    }
+
+    /// Returns whether a job's current run dates from before the restore of a secret that the job
+    /// rotates. It must wait for the schedule, or a restore drill would change a live password.
+    pub(crate) fn is_run_paused(&self, job: &Service) -> bool {
+        let standbys = job.spec.task.grants.iter().filter(|grant| grant.is_standby());
+        standbys
+            .filter_map(|grant| self.secrets().get(grant.object)?.rotation()?.paused_index)
+            .any(|paused_index| job.spec_index <= paused_index)
     }
 
     /// Takes a step, and describes it for the audit log.
@@ -247,7 +257,7 @@ impl Versioned {
         if let RoundStep::Testing { since_index, .. } = &mut rotation.step {
             *since_index = index;
         }
-        self.set_rotation(Some(Rotation { is_paused: true, ..rotation }));
+        self.set_rotation(Some(Rotation { paused_index: Some(index), ..rotation }));
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn sealed() -> Sealed {
 }
 
 pub(crate) fn at(ns: u64, action: Action) -> Command {
-    Command { at: Timestamp::from_nanos(ns), request: None, actor: None, action }
+    Command { at: Timestamp::from_nanos(ns), era: 0, request: None, actor: None, action }
 }
 
 fn id(n: u8) -> ObjectId {
@@ -126,6 +126,11 @@ impl State {
     /// Applies a command and returns only its outcome.
     pub(crate) fn run(&mut self, index: u64, command: Command) -> Outcome {
         self.apply(index, command).outcome
+    }
+
+    /// Moves the time forward as if the cluster had been running, so that no hold is left.
+    pub(crate) fn run_until(&mut self, nanos: u64) {
+        self.run(self.index, at(nanos, crate::cluster::hold::TimeChange::EndHold.into()));
     }
 }
 

@@ -59,11 +59,11 @@ impl Tokens {
 
     /// Prunes tokens that became invalid long ago. If the table is still full, also evicts the
     /// oldest invalid token.
-    fn make_room(&mut self, now: Timestamp) -> Result<(), Refusal> {
+    fn make_room(&mut self, now: Timestamp, trusted: Timestamp) -> Result<(), Refusal> {
         let ended = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
         let mut ended: Vec<_> = ended.collect();
         ended.sort_unstable();
-        let is_over = |at: &Timestamp| at.secs().saturating_add(TOKENS_KEPT_SECS) <= now.secs();
+        let is_over = |at: &Timestamp| at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs();
         for (at, id) in ended {
             if !is_over(&at) && self.0.len() < TOKENS_MAX {
                 break;
@@ -123,7 +123,7 @@ impl State {
         if let Some(node) = returning.filter(|node| !self.nodes.contains(node)) {
             return Err(not_found(ObjectKind::Node, node.object()));
         }
-        self.tokens.make_room(stamp.at)?;
+        self.tokens.make_room(stamp.at, self.trusted_time(stamp.at))?;
         self.tokens.insert(Token {
             id,
             role,

@@ -97,6 +97,7 @@ impl State {
 
     /// Returns the next batch of deleted secrets that have expired.
     pub fn expired_secrets(&self, now: Timestamp) -> Vec<ObjectId> {
+        let now = self.trusted_time(now);
         let expired = self.trash.oldest_first().take_while(|one| self.expiry_of(one) <= now);
         expired.take(TRASH_BATCH_MAX).map(|one| one.secret.id).collect()
     }
@@ -190,7 +191,8 @@ impl State {
         for id in &ids {
             let deleted = self.trash.get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;
             // The retention period may have been extended since the secrets were selected.
-            let is_early = step == TrashStep::Expire && self.expiry_of(deleted) > stamp.at;
+            let is_early =
+                step == TrashStep::Expire && self.expiry_of(deleted) > self.trusted_time(stamp.at);
             if is_early || deleted.index() > seen || self.secrets().get(*id).is_some() {
                 return Err(Refusal::OutOfSequence);
             }

@@ -69,7 +69,7 @@ impl State {
         // problem with the job before a round is due is also only a warning, since the job may be
         // about to be created.
         if let Some(trouble) = &next.trouble
-            && !next.is_paused
+            && next.paused_index.is_none()
             && (next.step != RoundStep::Idle || trouble.service.is_empty())
             && secret.rotation().map(phase) != Some(phase(next))
         {

@@ -128,7 +128,8 @@ impl State {
             }
             CertAction::RequestCa(..) => {}
             CertAction::Sweep(now_secs) => {
-                self.workload_mut().records.sweep(now_secs);
+                let is_on_hold = self.time.hold.is_some();
+                self.workload_mut().records.sweep(now_secs.min(stamp.at.secs()), is_on_hold);
                 self.drop_unused_signers();
             }
         }
@@ -306,7 +307,7 @@ impl State {
         Ok(())
     }
 
-    fn notify_all_tasks(&mut self) {
+    pub(super) fn notify_all_tasks(&mut self) {
         self.workload_mut().revision = self.index;
         self.delivery_index = self.index;
     }
@@ -358,7 +359,8 @@ impl State {
 
     /// Drops the retired signing CAs whose certificates have all expired.
     fn drop_unused_signers(&mut self) {
-        let Some(current) = self.workload.authority.as_deref() else { return };
+        let current = self.workload.authority.as_deref().filter(|_| self.time.hold.is_none());
+        let Some(current) = current else { return };
         let is_needed = |ca: &&Ca| {
             ca.is_root()
                 || ca.id == current.active

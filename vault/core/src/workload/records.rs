@@ -86,6 +86,11 @@ impl Record {
             <= self.expiry_secs.saturating_sub(self.issued_secs) / 4
     }
 
+    /// Returns whether the certificate was issued by a clock that was far ahead of `now_secs`.
+    pub(crate) fn is_future(&self, now_secs: u64) -> bool {
+        self.issued_secs.saturating_sub(super::limits::CLOCK_SKEW_SECS) > now_secs
+    }
+
     /// Returns the record's position in a listing.
     pub fn position(&self) -> (u64, Serial) {
         (self.expiry_secs, self.serial)
@@ -266,17 +271,31 @@ impl Records {
         }
     }
 
-    pub fn needs_sweep(&self, now_secs: u64) -> bool {
-        self.next_to_drop(now_secs).or_else(|| self.next_to_archive(now_secs)).is_some()
+    pub fn needs_sweep(&self, now_secs: u64, is_on_hold: bool) -> bool {
+        self.next_to_drop(now_secs, is_on_hold).or_else(|| self.next_to_archive(now_secs)).is_some()
     }
 
     /// Archives a batch of expired records, and drops the oldest archived ones.
-    pub(crate) fn sweep(&mut self, now_secs: u64) {
+    pub(crate) fn sweep(&mut self, now_secs: u64, is_on_hold: bool) {
         for _ in 0..SWEEP_BATCH {
-            if let Some(serial) = self.next_to_drop(now_secs) {
+            if let Some(serial) = self.next_to_drop(now_secs, is_on_hold) {
                 self.remove(serial);
             } else if let Some(serial) = self.next_to_archive(now_secs) {
                 self.update(serial, |record| record.is_archived = true);
+            }
+        }
+    }
+
+    /// Returns whether a record was archived although it has not expired by `now_secs`.
+    pub(crate) fn has_archived_until(&self, now_secs: u64) -> bool {
+        self.archived.get_max().is_some_and(|(expiry_secs, _)| *expiry_secs >= now_secs)
+    }
+
+    /// Takes the records that have not expired by `now_secs` back out of the archive.
+    pub(crate) fn unarchive(&mut self, now_secs: u64) {
+        for (expiry_secs, serial) in self.archived.clone() {
+            if expiry_secs >= now_secs {
+                self.update(serial, |record| record.is_archived = false);
             }
         }
     }
@@ -292,8 +311,13 @@ impl Records {
         (expiry_secs < now_secs).then_some(serial)
     }
 
-    fn next_to_drop(&self, now_secs: u64) -> Option<Serial> {
+    fn next_to_drop(&self, now_secs: u64, is_on_hold: bool) -> Option<Serial> {
         let (expiry_secs, serial) = *self.archived.get_min()?;
+        if is_on_hold {
+            // The archived records may not have expired, so they can use all the free space.
+            let used = self.used(&Total::Archived).saturating_add(self.used(&Total::Unexpired));
+            return (used > EXPIRED_BYTES_MAX + RECORD_BYTES_MAX).then_some(serial);
+        }
         let is_old = expiry_secs.saturating_add(EXPIRED_KEPT_SECS) < now_secs;
         (is_old || self.used(&Total::Archived) > EXPIRED_BYTES_MAX).then_some(serial)
     }

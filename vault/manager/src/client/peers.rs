@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use coffer_core::catalog::Health;
+use coffer_core::health::StateDigest;
 use coffer_core::health::{Topic, Warning};
 use coffer_core::id::{ClusterId, NodeId, ObjectId};
 use coffer_core::keys::unlock::UnlockKey;
@@ -15,6 +16,8 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::node::{KeyPin, PINS_MAX};
 use coffer_core::state::command::ManagerDescription;
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
 use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
@@ -46,6 +49,8 @@ pub struct ProbeResult {
     pub addr: String,
     pub recovery_epoch: u32,
     pub has_leader: bool,
+    pub clock: Timestamp,
+    pub is_key_old: bool,
     pub removed: BTreeSet<u64>,
     pub deleted: BTreeSet<u64>,
     pub rollovers: Vec<Rollover>,
@@ -117,6 +122,7 @@ pub async fn probe(
         addr,
         members: members.collect(),
         node_id: own.node.to_string(),
+        clock: clock::now().nanos(),
         rollovers: rollovers.iter().map(Rollover::encode).collect(),
     };
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
@@ -126,6 +132,8 @@ pub async fn probe(
         addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
         recovery_epoch: answer.recovery_epoch,
         has_leader: answer.has_leader,
+        clock: Timestamp::from_nanos(answer.clock),
+        is_key_old: answer.is_key_old,
         removed: answer.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),
         deleted: answer.deleted.into_iter().take(MANAGERS_LISTED_MAX).collect(),
         rollovers: rollovers_from(&answer.rollovers),
@@ -229,6 +237,8 @@ pub struct Report {
     pub has_unlock_command: bool,
     pub has_unlock_trouble: bool,
     pub api: Option<v1::ApiListener>,
+    pub has_conflict: bool,
+    pub digests: Vec<StateDigest>,
 }
 
 /// The leader's view of a follower.
@@ -236,6 +246,7 @@ pub struct Report {
 pub struct Follower {
     pub matched: Option<u64>,
     pub silent_ms: Option<u64>,
+    pub stuck_ms: Option<u64>,
 }
 
 /// Asks a peer for its report.
@@ -243,14 +254,20 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     let answer = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
     let followers = answer.followers.into_iter();
     let followers = followers.map(|one| {
-        let v1::FollowerState { node_id, matched, silent_ms } = one;
-        (node_id, Follower { matched, silent_ms })
+        let v1::FollowerState { node_id, matched, silent_ms, stuck_ms } = one;
+        (node_id, Follower { matched, silent_ms, stuck_ms })
     });
     let warnings = answer.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|one| Warning {
         text: line(&one.text),
         hint: line(&one.hint),
         is_urgent: one.urgent,
         topic: Topic::of(&line(&one.id)),
+    });
+    let digests = answer.digests.into_iter();
+    let digests = digests.map(|v1::StateDigest { index, version, digest }| StateDigest {
+        index,
+        version,
+        digest,
     });
     Ok(Report {
         term: answer.term,
@@ -262,6 +279,8 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         has_unlock_command: answer.has_unlock_command,
         has_unlock_trouble: answer.has_unlock_trouble,
         api: answer.api,
+        has_conflict: answer.has_conflict,
+        digests: digests.collect(),
     })
 }
 

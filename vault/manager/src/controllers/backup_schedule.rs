@@ -15,7 +15,6 @@ use coffer_core::node::NodeStatus;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::time::Timestamp;
-use coffer_os::clock;
 use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_raft::View;
 use coffer_storage::keyring::Keyring;
@@ -106,7 +105,7 @@ async fn assign_next(manager: &Manager, view: &View) {
     let ready = view.state.managers().filter(|node| node.id == own || heard(node.status));
     let ready: Vec<_> =
         ready.map(|node| Candidate { node: node.id, is_leader: node.id == own }).collect();
-    let now = clock::now().max(view.state.clock());
+    let now = manager.now();
     let Some(maker) = cluster.backups.next(now, &ready) else { return };
     if let Err(error) =
         manager.act(Action::Cluster(ClusterAction::Backup(BackupChange::Request(maker)))).await
@@ -188,7 +187,7 @@ fn make_file(
         fs::remove_file(&draft).ok();
     })?;
     // Prune only after the new backup is complete.
-    prune(dir, header.cluster, schedule.keep);
+    prune(dir, header.cluster, schedule.keep, header.taken_at);
     Ok(BackupFile { path, index: header.index, bytes })
 }
 
@@ -295,8 +294,9 @@ fn stamp(at: Timestamp) -> String {
     at.to_second().replace(['-', ':'], "")
 }
 
-/// Removes all but the newest `keep` of this cluster's scheduled backups.
-fn prune(dir: &Path, cluster: ClusterId, keep: u32) {
+/// Removes all but the newest `keep` of this cluster's scheduled backups. A file dated after
+/// `newest` counts as the oldest: it was named by a wrong clock, and would otherwise never go.
+fn prune(dir: &Path, cluster: ClusterId, keep: u32, newest: Timestamp) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     let start = name_start(cluster);
     let length = name_of(cluster, Timestamp::default(), 0).len();
@@ -304,7 +304,8 @@ fn prune(dir: &Path, cluster: ClusterId, keep: u32) {
     let mut ours: Vec<_> = names
         .filter(|name| name.len() == length && name.starts_with(&start) && name.ends_with(NAME_END))
         .collect();
-    ours.sort();
+    let latest_name = name_of(cluster, newest.plus(1_000_000_000), 0);
+    ours.sort_by_key(|name| (*name < latest_name, name.clone()));
     let surplus = ours.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
     for name in &ours[..surplus] {
         if let Err(error) = fs::remove_file(dir.join(name)) {
@@ -338,10 +339,10 @@ mod tests {
         let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
         let mut kept: Vec<_> = [3, 4].map(|n| name(own, n)).into();
         kept.extend([name(other, 1), "mine.age".into(), format!("{}note.age", name_start(own))]);
-        for name in kept.iter().cloned().chain([1, 2].map(|n| name(own, n))) {
+        for name in kept.iter().cloned().chain([1, 2, 999].map(|n| name(own, n))) {
             fs::write(folder.path().join(name), b"x").unwrap();
         }
-        prune(folder.path(), own, 2);
+        prune(folder.path(), own, 2, Timestamp::from_secs(4));
         let left = fs::read_dir(folder.path()).unwrap().flatten();
         let mut left: Vec<_> = left.map(|entry| entry.file_name().into_string().unwrap()).collect();
         left.sort();

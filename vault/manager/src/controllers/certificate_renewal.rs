@@ -1,13 +1,11 @@
 //! Renews a manager's own certificate well before it expires, using a new key each time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::cluster::renewal::{RenewalDecision, judge};
 use coffer_core::limits::{RENEW_CHECK_INTERVAL, RENEW_RETRY};
 use coffer_core::state::State;
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_raft::View;
 
 use super::{Controller, Next};
@@ -53,24 +51,15 @@ impl Controller for CertificateRenewal {
 async fn renew_if_due(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
     // Check the certificate that is in use rather than the one in the node's record, because the
     // two can differ after a crash.
-    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
-    let own = manager.node_id().to_string();
-    let members = manager.consensus().raft_status().members;
-    let clocks = &manager.meters().clocks;
-    let others = members.iter().filter(|member| member.node_id != own);
-    let known =
-        others.filter_map(|member| Some((member.node_id.clone(), clocks.of(&member.node_id)?)));
-    let known: BTreeMap<_, _> = known.collect();
-    match judge(clock::now().secs(), due_secs, members.len() <= 1, &known) {
-        RenewalDecision::Later(secs) => Ok(Duration::from_secs(secs).min(RENEW_CHECK_INTERVAL)),
-        RenewalDecision::ClocksUnknown => Err(RenewError::ClocksUnknown),
-        RenewalDecision::ClockAhead(ns) => {
-            Err(RenewError::ClockAhead(Duration::from_nanos(ns).as_secs()))
-        }
-        RenewalDecision::Now => {
-            renew(manager).await?;
-            tracing::info!("this manager has a new certificate");
-            Ok(RENEW_RETRY)
-        }
+    let now_secs = manager.wall_time().secs();
+    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw, now_secs);
+    if now_secs < due_secs {
+        return Ok(Duration::from_secs(due_secs - now_secs).min(RENEW_CHECK_INTERVAL));
     }
+    // Do not trust the local clock before the others are known.
+    if manager.times().median.is_some() {
+        renew(manager).await?;
+        tracing::info!("this manager has a new certificate");
+    }
+    Ok(RENEW_RETRY)
 }

@@ -115,6 +115,9 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
         Some(Exclusion::Removed(addr)) => Some(format!(
             "this manager was removed from the cluster, according to {addr}: see coffer status"
         )),
+        Some(Exclusion::OldKey(addr)) => Some(format!(
+            "this manager's disk is an old copy and it has to rejoin, according to {addr}: see coffer status"
+        )),
         None if replies.is_empty() && !manager.peers().is_empty() => Some(no_answer(
             manager.consensus().raft_status().is_voter(manager.membership().raft_id),
         )),

@@ -11,7 +11,6 @@ use std::time::Duration;
 use coffer_core::cluster::root::{RotationStep, TrustInstructions};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
-use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_pki::identity::verify_chain;
 use coffer_pki::pem::pem_to_der;
@@ -104,7 +103,7 @@ fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
     let is_rejected = |der: Vec<Vec<u8>>| {
         let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
-        verify_chain(&der, &manager.tls().roots(), clock::now().secs()).is_err()
+        verify_chain(&der, &manager.tls().roots(), manager.wall_time().secs()).is_err()
     };
     !is_recorded && pem_to_der(&chain).is_ok_and(is_rejected)
 }
@@ -148,8 +147,9 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let view = manager.read().await?;
     let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
     let Some(rotation) = rotation.map(|change| change.rotation) else { return Ok(()) };
-    let outlook = view.state.root_outlook(Some(manager.node_id()), manager.now().secs());
-    let Some(outlook) = outlook else { return Ok(()) };
+    let now = manager.now();
+    let outlook = view.state.root_outlook(Some(manager.node_id()), now.secs());
+    let Some(outlook) = outlook.filter(|_| !view.state.is_before_gap(now)) else { return Ok(()) };
     match outlook.step {
         RotationAction::Wait => {}
         RotationAction::Enter(phase) => {

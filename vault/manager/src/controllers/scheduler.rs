@@ -17,7 +17,6 @@ use crate::manager::{CallError, Manager};
 /// The controller that places tasks and replaces those that exit.
 #[derive(Default)]
 pub struct Scheduler {
-    steady: clock::ClusterClock,
     /// Whether a change to a secret or config can, on its own, require task changes.
     is_about_values: bool,
 }
@@ -42,7 +41,10 @@ impl Controller for Scheduler {
         if !leads {
             return Ok(Next::Change);
         }
-        let now = manager.now().max(self.steady.now(view.state.clock()));
+        let now = manager.now();
+        if view.state.is_before_gap(now) {
+            return Ok(Next::After(Self::RETRY));
+        }
         let (plan, is_about_values, rest) = view
             .on_other_thread(move |state| {
                 let look = Throttle::begin();

@@ -8,7 +8,6 @@ use coffer_core::secret::canary::Decision;
 use coffer_core::secret::rollout::{CanaryTimers, decide};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, SecretAction};
-use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_raft::View;
 
@@ -21,7 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The controller that monitors canary tasks.
 #[derive(Default)]
 pub struct SecretRollout {
-    steady: clock::ClusterClock,
     watched: CanaryTimers,
 }
 
@@ -44,7 +42,7 @@ impl Controller for SecretRollout {
         let state = &view.state;
         let all = [Class::Secret, Class::Config];
         let is_out = all.into_iter().any(|class| state.canaries(class).next().is_some());
-        let now = manager.now().max(self.steady.now(state.clock()));
+        let now = manager.now();
         if is_out && leads {
             let mut watched = std::mem::take(&mut self.watched);
             let decided = view.on_other_thread(move |state| {

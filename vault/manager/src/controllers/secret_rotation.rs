@@ -45,7 +45,7 @@ impl Controller for SecretRotation {
         if !leads || view.state.scheduled().next().is_none() {
             return Ok(Next::Change);
         }
-        let now = manager.now().max(view.state.clock());
+        let now = manager.now();
         let found = view.on_other_thread(move |state| {
             let look = Throttle::begin();
             (due_steps(state, now), look.end())

@@ -38,12 +38,11 @@ impl Controller for TrashExpiry {
         let Some(next) = self.watched(&view.state).filter(|_| leads) else {
             return Ok(Next::Change);
         };
-        // Unlike the wall clock, this time ignores a jump that the other managers do not share.
         let now = manager.now();
         let ids = view.state.expired_secrets(now);
         if ids.is_empty() {
-            let left = Duration::from_nanos(next.nanos().saturating_sub(now.nanos()));
-            return Ok(Next::Within(left.min(INTERVAL)));
+            let left = Duration::from_nanos(next.since(view.state.trusted_time(now)));
+            return Ok(Next::Within(left.clamp(Duration::from_millis(100), INTERVAL)));
         }
         let has_more = ids.len() == TRASH_BATCH_MAX;
         let change = TrashChange { ids, seen: view.state.index(), step: TrashStep::Expire };

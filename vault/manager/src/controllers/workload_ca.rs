@@ -7,23 +7,16 @@ use std::time::Duration;
 use coffer_core::state::State;
 use coffer_core::state::command::Action;
 use coffer_core::workload::{CertAction, Phase};
-use coffer_os::clock;
 use coffer_raft::View;
-use tokio::time::Instant;
 
 use super::{Controller, Next};
-use crate::manager::workload::CLOCK_ERROR_MAX;
 use crate::manager::{CaChange, CertError, Manager};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a rotation is making progress by itself.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-pub struct WorkloadCa {
-    /// The time of the last step, on the wall clock and on the monotonic clock.
-    last: Option<(u64, Instant)>,
-}
+pub struct WorkloadCa;
 
 impl Controller for WorkloadCa {
     const NAME: &'static str = "workload-ca";
@@ -41,20 +34,16 @@ impl Controller for WorkloadCa {
         view: &View,
         leads: bool,
     ) -> Result<Next, CertError> {
-        let (workload, now_secs) = (view.state.workload(), clock::now().secs());
+        let workload = view.state.workload();
+        let times = manager.times();
+        let now_secs = times.wall.secs();
+        let expired_by = times.wall.min(times.stamp);
         let Some(authority) = workload.authority.as_ref().filter(|_| leads) else {
             return Ok(Next::Change);
         };
-        // A wrong clock would drop live records and roots. After a jump, wait until this clock has
-        // been compared with the others.
-        let last = self.last.replace((now_secs, Instant::now()));
-        let expected_secs = last.map_or(now_secs, |(secs, at)| secs + at.elapsed().as_secs());
-        if expected_secs.abs_diff(now_secs) > CLOCK_ERROR_MAX.as_secs() {
-            return Ok(Next::After(IDLE_INTERVAL));
-        }
-        manager.require_agreed_clock()?;
-        let action = if workload.records.needs_sweep(now_secs) {
-            Some(CertAction::Sweep(now_secs))
+        let is_on_hold = view.state.time_history().hold.is_some();
+        let action = if workload.records.needs_sweep(expired_by.secs(), is_on_hold) {
+            Some(CertAction::Sweep(expired_by.secs()))
         } else if authority.is_signer_due(now_secs)
             && workload.keys.contains_key(&authority.root().id)
         {
@@ -62,8 +51,10 @@ impl Controller for WorkloadCa {
         } else if authority.phase == Phase::Stable {
             None
         } else {
+            // During a hold, a certificate that seems to have expired still keeps its root.
+            let trusted_secs = view.state.trusted_time(expired_by).secs();
             let blockers =
-                view.on_other_thread(move |state| state.rotation_blockers(now_secs)).await;
+                view.on_other_thread(move |state| state.rotation_blockers(trusted_secs)).await;
             if blockers.iter().any(|one| !one.needs_operator) {
                 return Ok(Next::Within(ROTATION_INTERVAL));
             }

@@ -12,8 +12,9 @@ use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::secret::{Class, VersionRef, Versioned};
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
+use coffer_core::time::Timestamp;
 use coffer_memory::Guarded;
-use coffer_os::{clock, counted_as, entropy};
+use coffer_os::{counted_as, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
 use coffer_pki::login::{IssueError, IssueParams};
 use coffer_pki::public::KeyDigest;
@@ -179,7 +180,7 @@ impl Manager {
     ) -> Result<(), AccessError> {
         let (cluster, random) = (self.membership.cluster, entropy::source());
         let document = KeyDocument::generate(&random)?;
-        let certificate = issuing()
+        let certificate = issuing(self.wall_time())
             .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
         let (value, place) = (
             Plaintext::new(document.expose().to_vec()),
@@ -216,10 +217,13 @@ impl Manager {
             SigningKey::parse(self.open_own(cluster, Kind::ApiRootKey)?.expose(), &random)?;
         let document = KeyDocument::generate(&random)?;
         let public = SigningKey::parse(document.expose(), &random)?.public_key();
-        Ok((document, issuing().server(names, &public, cluster.id.as_str(), &root_key)?))
+        Ok((
+            document,
+            issuing(self.wall_time()).server(names, &public, cluster.id.as_str(), &root_key)?,
+        ))
     }
 }
 
-fn issuing() -> IssueParams {
-    IssueParams { now_secs: clock::now().secs(), serial: entropy::random() }
+fn issuing(now: Timestamp) -> IssueParams {
+    IssueParams { now_secs: now.secs(), serial: entropy::random() }
 }

@@ -17,7 +17,7 @@ use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus,
 use coffer_core::secret::Meta;
 use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, ObjectKind, Refusal};
 use coffer_core::time::Timestamp;
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::csr::{self, CsrError};
 use coffer_pki::external::RequestedIdentity;
 use coffer_pki::identity::{Claim, IdentityError};
@@ -130,6 +130,7 @@ pub(super) fn issue(
     node: NodeId,
     role: Role,
     public: &PublicKey,
+    now: Timestamp,
 ) -> Result<Issued, IssueError> {
     let random = entropy::source();
     let key = SigningKey::parse(root_key, &random)?;
@@ -137,7 +138,7 @@ pub(super) fn issue(
         cluster: cluster.id.as_str(),
         node: node.as_str(),
         role: certified(role),
-        now_secs: clock::now().secs(),
+        now_secs: now.secs(),
         lifetime_secs: certificate_lifetime_secs(cluster),
         serial: entropy::random(),
     };
@@ -418,7 +419,7 @@ impl Manager {
             return issue_externally(cluster, own, node, role, request, public).await;
         }
         let root_key = self.open_root(cluster, cluster.signer().generation)?;
-        Ok(issue(cluster, root_key.expose(), node, role, public)?)
+        Ok(issue(cluster, root_key.expose(), node, role, public, self.wall_time())?)
     }
 }
 

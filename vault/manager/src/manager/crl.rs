@@ -1,6 +1,6 @@
 //! Signs the certificate revocation list, for third parties that trust the cluster's root CA.
 
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::crl::{CrlEntry, CrlError, CrlPlan, issue_crl};
 use coffer_pki::key::{KeyError, SigningKey};
 use coffer_raft::View;
@@ -32,11 +32,12 @@ impl Manager {
         let root_key = self.open_root(cluster, cluster.roots.generation)?;
         let random = entropy::source();
         let key = SigningKey::parse(root_key.expose(), &random)?;
+        let now_secs = self.wall_time().secs();
         let revoked = view.state.issued().revoked();
         let taken: Vec<_> = revoked
-            .map(|(serial, revoked)| CrlEntry { serial, at_secs: revoked.at_secs })
+            .map(|(serial, revoked)| CrlEntry { serial, at_secs: revoked.at_secs.min(now_secs) })
             .collect();
-        let (now_secs, number) = (clock::now().secs(), view.state.index());
+        let number = view.state.index();
         let plan = CrlPlan { now_secs, number, revoked: &taken };
         Ok(issue_crl(&plan, &cluster.root_certificate, &key)?)
     }

@@ -92,7 +92,8 @@ async fn try_urls(
             let tls = to_authority(signer.certificate, own)?;
             let (addrs, body) = (https::addrs_of(url).await?, Some(body.to_owned()));
             let answer = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
-            Ok(take(answer.body(), clock::now().secs())?)
+            let local_secs = clock::now().secs();
+            Ok(take(answer.body(), own.map_or(local_secs, |tls| tls.corrected(local_secs)))?)
         };
         match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),

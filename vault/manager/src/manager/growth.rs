@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{Names, SubjectName, Verb};
+use coffer_core::cluster::stamp::Times;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor, Command, SecretAction};
@@ -94,7 +95,8 @@ impl Manager {
         action: &Action,
         (error, prefix): Shortage,
     ) -> Result<(), CallError> {
-        let (now, seen) = (self.now(), state.index());
+        let Times { era, stamp, now, .. } = self.times();
+        let seen = state.index();
         let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
             let mut needs = state.needs(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
@@ -109,7 +111,9 @@ impl Manager {
             let change = TrashChange { ids: ids.to_vec(), seen, step };
             let action = Action::Secret(SecretAction::Trash(change));
             // A refusal means that a concurrent change purged these secrets, so it is ignored.
-            self.consensus.propose(Command { at: now, request: None, actor: None, action }).await?;
+            self.consensus
+                .propose(Command { at: stamp, era, request: None, actor: None, action })
+                .await?;
         }
         self.catch_up().await.map(drop)
     }

@@ -212,7 +212,7 @@ pub(crate) fn own_identity(
     let random = entropy::source();
     let own = KeyDocument::generate(&random)?;
     let public = SigningKey::parse(own.expose(), &random)?.public_key();
-    let issued = issue(cluster, root_key, node, Role::Manager, &public)?;
+    let issued = issue(cluster, root_key, node, Role::Manager, &public, clock::now())?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
         key: Zeroizing::new(own.expose().to_vec()),

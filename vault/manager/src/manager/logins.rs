@@ -11,7 +11,6 @@ use coffer_core::access::{
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
-use coffer_os::clock;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::jwt::{self, ExpectedClaims, Jwt, JwtError};
 use coffer_pki::public::KeyDigest;
@@ -142,7 +141,7 @@ impl Manager {
         let verify = async |force_refresh| {
             let keys = self.issuer_keys.of(policy, issuer, force_refresh).await;
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
-            Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, clock::now().secs()))
+            Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, self.wall_time().secs()))
         };
         let claims = match verify(false).await? {
             Err(JwtError::UnknownKey | JwtError::Signature) => verify(true).await?,

@@ -66,6 +66,14 @@ impl Manager {
         obstacle(&with_leaders_report(self.consensus.raft_status(), &answers))
     }
 
+    /// Returns how long ago a new manager that is still catching up last received data.
+    pub async fn copy_idle_time(&self, id: NodeId) -> Option<Duration> {
+        let reports = self.reports.ask(self).await;
+        let status = with_leaders_report(self.consensus.raft_status(), &reports);
+        let learner = status.of_node(id.as_str()).filter(|member| !member.is_voter)?;
+        learner.stuck_millis.map(Duration::from_millis)
+    }
+
     /// Returns whether a linearizable read succeeds, which requires a leader that can currently
     /// reach a majority.
     pub async fn can_read(&self) -> bool {
@@ -119,8 +127,8 @@ impl Manager {
     }
 
     async fn reach(&self, id: NodeId) -> NodeId {
-        while id != self.node_id() && client::peers::hello(&self.dialer, id.as_str()).await.is_err()
-        {
+        let hello = || client::peers::hello(&self.dialer, id.as_str());
+        while id != self.node_id() && !hello().await.is_ok_and(|peer| !peer.has_conflict) {
             sleep(RETRY).await;
         }
         id

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 
 use super::CallError;
 use super::client_certificates::Clients;
-use super::clocks::Clocks;
 use super::stored_certificates::StoredCertificates;
 
 /// All of a manager's counters.
@@ -23,7 +22,6 @@ pub struct Meters {
     pub reads_failed: Counter,
     /// Calls to the local API socket, by gRPC status code.
     pub calls: CounterOf<i32>,
-    pub clocks: Clocks,
     /// Forged certificates that have been seen.
     pub forged: ForgedCertificates,
     pub clients: Clients,
@@ -74,6 +72,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::Propose(ProposeError::Unknown) => "outcome_unknown",
         CallError::Propose(ProposeError::Stopped) => "stopping",
         CallError::Propose(ProposeError::DiskHangs { .. }) => "disk_hangs",
+        CallError::Propose(ProposeError::Conflict) => "log_conflict",
         CallError::Propose(ProposeError::Behind { .. }) => "behind",
         CallError::NoRoom(CapacityError::Memory { .. }) => "memory_budget",
         CallError::NoRoom(CapacityError::MemoryShare { .. } | CapacityError::TaskShare { .. }) => {

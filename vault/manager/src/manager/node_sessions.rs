@@ -11,6 +11,7 @@ use std::time::Duration;
 use coffer_core::cluster::root::RotationStep;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
+use coffer_core::limits::ENROLLMENT_SILENCE;
 use coffer_core::limits::MANAGERS_LISTED_MAX;
 use coffer_core::node::presence::{Presence, SessionsTooMany};
 use coffer_core::node::{Availability, Node, NodeStatus, Role, WorkerDescription};
@@ -281,7 +282,16 @@ impl Sessions {
         for node in members {
             leading.presence.see_member(node.id, now);
         }
-        leading.presence.changes(others.into_iter().map(|node| (node.id, node.status)), now)
+        // A promoted node has no session while its unlock command stores a copy of the key.
+        let has_autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
+        let is_enrolling = |node: &&Arc<Node>| {
+            has_autolock
+                && node.status == NodeStatus::Ready
+                && node.seat.peer_key.is_some()
+                && leading.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now)
+        };
+        let watched = others.into_iter().filter(|node| !is_enrolling(node));
+        leading.presence.changes(watched.map(|node| (node.id, node.status)), now)
     }
 }
 

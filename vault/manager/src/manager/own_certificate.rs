@@ -40,12 +40,6 @@ pub enum RenewError {
     Pem(#[from] PemError),
     #[error("cannot parse the current certificate")]
     Identity(#[from] IdentityError),
-    #[error(
-        "renewal is due, but this node's clock is {0} s ahead of the other managers': set the clock"
-    )]
-    ClockAhead(u64),
-    #[error("renewal is due, but the other managers' clocks have not been measured yet")]
-    ClocksUnknown,
     #[error("this manager is stopping")]
     Stopped,
 }

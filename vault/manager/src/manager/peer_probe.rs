@@ -18,7 +18,7 @@ use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Manager;
 use crate::client::peers::{self, ProbeResult};
@@ -169,6 +169,7 @@ impl Manager {
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
         let members = members.chain([(own.node, own.raft_id)]).collect();
         let (announced, rollovers) = (self.probed_address(), self.probes.rollovers());
+        let start = Instant::now();
         let probed = peers::probe(channel, own, announced, &rollovers, members).await;
         let probed = probed.ok().filter(|probed| probed.node != own.node)?;
         // A manager from an earlier recovery epoch was excluded itself, so its information is
@@ -183,9 +184,11 @@ impl Manager {
             has_later_epoch,
             has_leader: probed.has_leader,
             reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
+            reports_old_key: !has_later_epoch && probed.is_key_old,
             reports_deletion: probed.deleted.contains(&own.raft_id),
         };
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
+            self.consensus.stamps().record_peer(peer, probed.clock, start.elapsed());
             self.learn(peer, addr, probed);
         }
         Some(reply.trusted_part())

@@ -106,6 +106,7 @@ pub fn with_leaders_report(mut standing: RaftStatus, answers: &PeerReports) -> R
     for member in &mut standing.members {
         if let Some(known) = leader.followers.get(&member.node_id) {
             (member.matched, member.silent_millis) = (known.matched, known.silent_ms);
+            member.stuck_millis = known.stuck_ms;
         }
     }
     standing

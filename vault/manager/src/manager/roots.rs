@@ -5,7 +5,7 @@ use coffer_core::cluster::{Cluster, Signer};
 use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
 use coffer_pki::external::{RequestedIdentity, cross_sign_request};
 use coffer_pki::import::{Import, ImportError, import};
@@ -197,7 +197,7 @@ impl Manager {
         }
         let next = roots.last_used.0.checked_add(1);
         let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
-        let new = new_root(cluster, to, wanted)?;
+        let new = new_root(cluster, to, wanted, self.wall_time().secs())?;
         let (link, back_link) = if wanted.is_compromised {
             Default::default()
         } else {
@@ -235,7 +235,7 @@ impl Manager {
         let old_key = cluster.root_key.as_ref();
         let old_key = old_key.map(|_| self.open_root(cluster, cluster.roots.generation));
         let old_key = old_key.transpose()?;
-        let now_secs = clock::now().secs();
+        let now_secs = self.wall_time().secs();
         let of = |subject_pem, issuer_pem, key: Option<&[u8]>| -> Result<String, RootError> {
             let Some(key) = key else { return Ok(String::new()) };
             let key = SigningKey::parse(key, &random)?;
@@ -366,9 +366,9 @@ fn new_root(
     cluster: &Cluster,
     generation: Generation,
     wanted: &RootRotationOptions,
+    now_secs: u64,
 ) -> Result<NewRoot, RootError> {
     let random = entropy::source();
-    let now_secs = clock::now().secs();
     if let Some(SuppliedRoot { certificate, key }) = &wanted.brought {
         let current_pem = cluster.root_certificate.as_str();
         let key_pem = key.as_ref().map(|key| key.as_str());

@@ -6,7 +6,6 @@ use coffer_core::cluster::Cluster;
 use coffer_core::keys::seal::{Kind, OpenError};
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::webhook::{Attempt, Endpoint, Message, WebhookChange};
-use coffer_os::clock;
 use coffer_tls::{TlsError, to_issuer};
 use tokio::time::timeout;
 
@@ -62,16 +61,17 @@ impl Manager {
         message: &Message,
     ) -> Result<(), PostError> {
         let endpoint = self.open_webhook(cluster)?;
-        let posted = timeout(POST_TIMEOUT, Box::pin(post(&endpoint, message))).await;
+        let posting = Box::pin(post(&endpoint, message, self.wall_time().secs()));
+        let posted = timeout(POST_TIMEOUT, posting).await;
         posted.unwrap_or(Err(PostError::Timeout))
     }
 }
 
-async fn post(endpoint: &Endpoint, message: &Message) -> Result<(), PostError> {
+async fn post(endpoint: &Endpoint, message: &Message, now_secs: u64) -> Result<(), PostError> {
     let url = endpoint.expose();
     let addrs = https::addrs_of(url).await?;
     let tls = endpoint.has_tls().then(|| to_issuer(endpoint.ca())).transpose()?;
-    let headers = endpoint.sign(message, clock::now().secs());
+    let headers = endpoint.sign(message, now_secs);
     https::start_request(url, &addrs, tls, &headers, Some(message.body().to_owned())).await?;
     Ok(())
 }

@@ -6,7 +6,6 @@ mod rate;
 mod tasks;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use coffer_core::access::{AccessRefusal, RefusalKind, RequiredRight};
 use coffer_core::id::{ObjectId, ServiceId};
@@ -19,7 +18,7 @@ use coffer_core::workload::{
 };
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
-use coffer_os::{clock, counted_as, entropy};
+use coffer_os::{counted_as, entropy};
 use coffer_pki::acme::Problem;
 use coffer_pki::key::KeyError;
 use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
@@ -32,9 +31,6 @@ use authority::SignedCrls;
 use rate::SigningRates;
 pub use tasks::TaskCertificate;
 
-/// The clock error at which a manager stops signing. It is well below the shortest lifetime.
-pub(crate) const CLOCK_ERROR_MAX: Duration = Duration::from_mins(10);
-
 /// An error from an operation of the workload CA.
 #[derive(Debug, thiserror::Error)]
 pub enum CertError {
@@ -46,8 +42,6 @@ pub enum CertError {
     Key(#[from] KeyError),
     #[error(transparent)]
     Sign(#[from] SignError),
-    #[error("this manager's clock is out of sync, so it refuses to sign: see coffer status")]
-    Clock,
     #[error(transparent)]
     Acme(#[from] Problem),
 }
@@ -231,8 +225,7 @@ impl Manager {
         request: &CertificateRequest,
         key: &SubjectKey,
     ) -> Result<Signed, CertError> {
-        self.require_agreed_clock()?;
-        let (authority, now) = (authority_of(state)?, clock::now());
+        let (authority, now) = (authority_of(state)?, self.wall_time());
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.allow(request)?;
         let mut record = Record {
@@ -262,10 +255,6 @@ impl Manager {
         let (chain, roots) = (authority.chain(&leaf.pem, authority.signer()), authority.bundle());
         let (issuer_path, is_shortened) = (authority.path(authority.signer()), leaf.is_shortened);
         Ok(Signed { record, leaf: leaf.pem, chain, roots, issuer_path, is_shortened })
-    }
-
-    pub(crate) fn require_agreed_clock(&self) -> Result<(), CertError> {
-        if self.meters.clocks.is_outvoted(CLOCK_ERROR_MAX) { Err(CertError::Clock) } else { Ok(()) }
     }
 
     fn with_signer<T>(

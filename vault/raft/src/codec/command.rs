@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coffer_core::access::Caller;
 use coffer_core::audit::AuditChange as AuditStep;
 use coffer_core::audit::attribution::Note;
+use coffer_core::cluster::hold::TimeChange;
 use coffer_core::feature::{Level, needed_to_apply};
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
 use coffer_core::keys::seal::{Epoch, Kind, Sealed};
@@ -38,6 +39,7 @@ use super::{
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
     stored::Command {
         at: command.at.nanos(),
+        era: command.era,
         request: command.request.map_or_else(Vec::new, |RequestId(id)| id.to_vec()),
         actor: command.actor.as_ref().map(actor_to),
         level: level_to(needed_to_apply(&command.action)),
@@ -228,6 +230,11 @@ fn cluster_action_to(action: &ClusterAction) -> Stored {
         ClusterAction::Root(step) => Stored::Root(root::step_to(step)),
         ClusterAction::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
         ClusterAction::Webhook(change) => Stored::Webhook(webhook::change_to(change)),
+        ClusterAction::Time(TimeChange::Tick { lead_ns, compares_states }) => {
+            Stored::Tick(stored::Tick { lead_ns: *lead_ns, compares_states: *compares_states })
+        }
+        ClusterAction::Time(TimeChange::SetBack(to)) => Stored::SetTimeBack(to.nanos()),
+        ClusterAction::Time(TimeChange::EndHold) => Stored::EndHold(true),
     }
 }
 
@@ -304,6 +311,7 @@ pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Comm
     level_from(command.level, raised_by, known)?;
     Ok(Command {
         at: Timestamp::from_nanos(command.at),
+        era: command.era,
         request: request_from(&command.request)?,
         actor: command.actor.map(actor_from).transpose()?,
         action: action_from(command.action.ok_or(CodecError::UnknownAction)?, known)?,
@@ -424,6 +432,11 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::step_from(step)?)),
         Stored::Access(step) => Action::Access(access::step_from(step)?),
+        Stored::Tick(stored::Tick { lead_ns, compares_states }) => {
+            TimeChange::Tick { lead_ns, compares_states }.into()
+        }
+        Stored::SetTimeBack(to) => TimeChange::SetBack(Timestamp::from_nanos(to)).into(),
+        Stored::EndHold(_) => TimeChange::EndHold.into(),
         Stored::Webhook(one) => Action::Cluster(ClusterAction::Webhook(webhook::change_from(one)?)),
         Stored::SetApiRoot(to) => {
             Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(to.root)?, to.replaces))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::access::SubjectName;
+use coffer_core::cluster::hold::{Gap, Hold, TimeHistory};
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::feature::Level;
@@ -82,6 +83,12 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let all = all.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
     let instances = state.registrations().iter().map(|one| registration::record_to(one));
     let all = all.chain(instances.map(Record::Registration));
+    let all = all.chain(state.time_history().gaps.iter().flat_map(|gap| {
+        let expiries =
+            gap.earlier_expiries.iter().map(|until| Record::ExpiryBeforeGap(until.nanos()));
+        let gap = stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() };
+        std::iter::once(Record::Gap(gap)).chain(expiries)
+    }));
     all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
@@ -94,8 +101,14 @@ pub(crate) fn record_of(bytes: &[u8]) -> Result<Record, CodecError> {
 /// Builds the first record of a snapshot of `state`.
 pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
     let pending_actions = state.pending_actions();
+    let time = state.time_history();
     stored::SnapshotStart {
         clock: state.clock().nanos(),
+        era: time.era,
+        is_ahead: time.is_ahead,
+        hold: time
+            .hold
+            .map(|hold| stored::Hold { since: hold.since.nanos(), left_ns: hold.left_ns }),
         index: state.index(),
         epoch: state.epoch().0,
         catalog_index: state.catalog_index(),
@@ -168,6 +181,16 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::ProgramSession(one) => access::restore_session(state.policy(), one)?,
         Record::AccessRequest(one) => state.policy().put_request(access::request_from(one)?),
         Record::PolicyIndex(index) => state.policy().set_index(index),
+        Record::Gap(gap) => state.time_history().gaps.push(Gap {
+            from: Timestamp::from_nanos(gap.from),
+            to: Timestamp::from_nanos(gap.to),
+            earlier_expiries: std::iter::empty::<Timestamp>().collect(),
+        }),
+        Record::ExpiryBeforeGap(until) => {
+            let gap = state.time_history().gaps.last_mut();
+            let gap = gap.ok_or(CodecError::Missing { field: "gap" })?;
+            gap.earlier_expiries.insert(Timestamp::from_nanos(until));
+        }
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
     Ok(())
@@ -179,6 +202,14 @@ fn restore_start(
 ) -> Result<(), CodecError> {
     let clock = Timestamp::from_nanos(start.clock);
     state.clock(start.index, clock, Epoch(start.epoch));
+    *state.time_history() = TimeHistory {
+        era: start.era,
+        is_ahead: start.is_ahead,
+        hold: start
+            .hold
+            .map(|hold| Hold { since: Timestamp::from_nanos(hold.since), left_ns: hold.left_ns }),
+        gaps: Vec::new(),
+    };
     state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);

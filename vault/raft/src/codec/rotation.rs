@@ -80,7 +80,7 @@ pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
     stored::SecretRotation {
         schedule: Some(schedule_to(&rotation.schedule)),
         author: rotation.author.as_ref().map(ToString::to_string),
-        is_paused: rotation.is_paused,
+        paused_index: rotation.paused_index,
         trusted_version: rotation.trusted_version,
         canceled_run: rotation.canceled_run,
         rounds: rotation.rounds,
@@ -109,7 +109,7 @@ pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, 
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
         author: author.map_err(|_| CodecError::Range { field: "subject" })?,
-        is_paused: stored.is_paused,
+        paused_index: stored.paused_index,
         trusted_version: stored.trusted_version,
         canceled_run: stored.canceled_run,
         rounds: stored.rounds,

@@ -23,6 +23,7 @@ use coffer_core::access::Caller;
 use coffer_core::cluster::backups::{
     BackupChange, Backups, CompletedBackup, FailedBackup, PendingBackup, Schedule,
 };
+use coffer_core::cluster::hold::TimeChange;
 use coffer_core::cluster::join_token::{JoinTokenStatus, NewToken, TokenDigest};
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::root::{NodeTrust, Roots};
@@ -251,6 +252,9 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     let status = TaskStatus { state: TaskState::Running, ..status() };
     let holding = TaskReport { task, status, held: Some(held()), seen: 0 };
     vec![
+        ("tick", TimeChange::Tick { lead_ns: 7, compares_states: true }.into()),
+        ("set-time-back", TimeChange::SetBack(Timestamp::from_nanos(7)).into()),
+        ("end-hold", TimeChange::EndHold.into()),
         ("raise-level", Action::Cluster(ClusterAction::RaiseLevel(raise))),
         ("create-template", values::create()),
         ("create-secret-driver", values::create_by_driver()),
@@ -322,7 +326,7 @@ fn node_update() -> NodeUpdate {
 fn payload(action: Action) -> Payload {
     let at = Timestamp::from_nanos(1_800_000_000_000_000_001);
     let actor = Some(Actor { uid: 1000, pid: 77, call: 20, ..Actor::CLUSTER });
-    let command = Command { at, request: Some(RequestId([8; 16])), actor, action };
+    let command = Command { at, era: 0, request: Some(RequestId([8; 16])), actor, action };
     Payload::Normal(Proposal(Arc::new(command)))
 }
 
@@ -438,7 +442,7 @@ fn state() -> State {
         if !removal {
             let request = Some(RequestId([u8::try_from(index).unwrap(); 16]));
             let at = Timestamp::from_nanos(index);
-            state.apply(index, Command { at, request, actor: None, action });
+            state.apply(index, Command { at, era: 0, request, actor: None, action });
         }
     }
     state
@@ -478,7 +482,7 @@ fn task_is_restored_with_or_without_held_versions() {
         TaskChange::Create(NewTask { id, service, slot: 2, node, attempt: 0, beside: vec![] });
     let at = Timestamp::from_nanos(99);
     let action = Action::Service(ServiceAction::ChangeTasks(vec![create]));
-    state.apply(99, Command { at, request: None, actor: None, action });
+    state.apply(99, Command { at, era: 0, request: None, actor: None, action });
     let object = ObjectId::from_entropy([4; 17]);
     let holders: Vec<_> = state.holders(object).collect();
     assert_eq!(holders.len(), 1);

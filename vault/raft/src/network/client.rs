@@ -31,6 +31,8 @@ use super::envelope::Envelope;
 use super::last_event::LastEventTime;
 use super::wire;
 use crate::codec::{self, CodecError};
+use crate::conflict::Conflict;
+use crate::followers::Followers;
 use crate::machine::{Snapshot, SnapshotFile};
 use crate::types::{Member, Types, Vote};
 
@@ -45,6 +47,8 @@ pub(crate) struct Peers {
     /// The data keys. They are sent before entries and snapshots, so that a majority of managers
     /// has the key for every committed entry.
     pub keys: Arc<Keys>,
+    pub conflict: Arc<Conflict>,
+    pub followers: Followers,
 }
 
 type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
@@ -74,6 +78,7 @@ impl Peers {
         if !self.dialer.is_raft_started() {
             return Err(Status::unavailable("this manager is starting"));
         }
+        self.conflict.require_none()?;
         let channel = self.dialer.channel(&member.node_id, lane);
         let client = RaftClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         Ok(client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
@@ -296,12 +301,24 @@ impl RaftNetworkV2<Types> for Peer {
         // the total time, a large snapshot would never arrive over a slow link.
         let progress = LastEventTime::new();
         let sent = progress.clone();
-        let pieces = pieces(head, snapshot.snapshot).inspect(move |_| sent.record());
+        let followers = self.peers.followers.clone();
+        let target = self.target;
+        let pieces =
+            pieces(head, snapshot.snapshot.clone()).enumerate().map(move |(count, piece)| {
+                sent.record();
+                followers.record_snapshot_piece(target, count);
+                piece
+            });
         let sending = client.snapshot(self.peers.own.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answer = progress.idle_timeout(option.hard_ttl(), sending) => {
                 let answer = answer.map_err(|late| StreamingError::Unreachable(unreachable(&late)))?;
+                if let Err(status) = &answer
+                    && status.code() == Code::InvalidArgument
+                {
+                    self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
+                }
                 let answer = answer.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
                 let vote = wire::vote_from(answer.into_inner().vote);
                 let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;

@@ -33,7 +33,9 @@ use super::last_event::LastEventTime;
 use super::wire;
 use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
+use crate::conflict::{Conflict, LeaderLog};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
+use crate::store::LogStore;
 use crate::types::{Proposal, Types};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
@@ -57,6 +59,8 @@ pub struct RpcHandler {
     pub(crate) copy_progress: LastEventTime,
     /// Tracks the peers whose calls are accepted.
     pub(crate) dialer: Arc<Dialer>,
+    pub(crate) log: LogStore,
+    pub(crate) conflict: Arc<Conflict>,
 }
 
 /// The manager that made a call.
@@ -92,6 +96,7 @@ impl RpcHandler {
     /// Checks that the sender is a Raft member, and returns its node ID. Streams repeat this check
     /// for each message, because a member may be removed or change its key while a stream is open.
     fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
+        self.conflict.require_none()?;
         match self.dialer.peer_with(sender.key) {
             #[cfg(debug_assertions)]
             Some((id, _))
@@ -129,6 +134,19 @@ impl RpcHandler {
         taken.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
     }
 
+    /// Decodes a leader's entries or heartbeat, and checks them against the committed entries.
+    async fn parse_append(
+        &self,
+        request: v1::RaftAppendRequest,
+    ) -> Result<AppendEntriesRequest<Types>, Status> {
+        self.leader_contact.record();
+        let append = wire::append_from(request).map_err(decode_error)?;
+        let ids = [append.prev_log_id, append.leader_commit];
+        let leader = LeaderLog { vote: append.vote, ids, entries: &append.entries };
+        self.conflict.check(&self.raft, &self.log, leader).await?;
+        Ok(append)
+    }
+
     /// Validates one request from an append stream, and stores its keys.
     async fn accept(
         &self,
@@ -137,9 +155,8 @@ impl RpcHandler {
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.member(from)?;
         check_vote_owner(from, request.vote.as_ref())?;
-        self.leader_contact.record();
         let keys = std::mem::take(&mut request.keys);
-        let append = wire::append_from(request).map_err(decode_error)?;
+        let append = self.parse_append(request).await?;
         // A manager's Raft ID is the index of the log entry that admitted it.
         if append.entries.first().is_some_and(|entry| entry.log_id.index() <= self.own.raft_id) {
             self.copy_progress.record();
@@ -204,8 +221,7 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::RaftAppendRequest>,
     ) -> Result<Response<v1::RaftAppendResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
-        self.leader_contact.record();
-        let append = wire::append_from(request.into_inner()).map_err(decode_error)?;
+        let append = self.parse_append(request.into_inner()).await?;
         let result = self.raft.append_entries(append).await.map_err(raft_stopped)?;
         Ok(Response::new(wire::appended_to(&result)))
     }
@@ -238,6 +254,8 @@ impl RaftCalls for RpcHandler {
         check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
+        let ids = [meta.last_log_id, *meta.last_membership.log_id()];
+        self.conflict.check(&self.raft, &self.log, LeaderLog { vote, ids, entries: &[] }).await?;
         self.take_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
         incoming.fill(&mut pieces, &self.copy_progress).await?;
@@ -291,8 +309,11 @@ impl RaftCalls for RpcHandler {
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
         }
-        let applied = self.views.borrow().state.clock();
-        command.at = self.stamps.next(applied);
+        // A command from an earlier era keeps that era, because its dates are no longer right.
+        let times = self.stamps.times();
+        if command.era == times.era {
+            command.at = times.stamp;
+        }
         #[cfg(debug_assertions)]
         let from = match &command.actor {
             Some(actor) if planted::on(Bug::ForwardedCallerTrusted) => actor.node,

@@ -5,7 +5,6 @@ use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, KeyPin, Role};
 use coffer_manager::{AdmitError, Applicant, Manager};
-use coffer_os::clock;
 use coffer_pki::identity::Claim;
 use coffer_proto::swarmkit::ca_server::Ca;
 use coffer_proto::swarmkit::issuance_status::State;
@@ -31,7 +30,7 @@ impl Ca for Daemon {
             || manager.tls().roots().as_bytes().to_vec(),
             |cluster| cluster.root_certificate.as_bytes().to_vec(),
         );
-        let coffer_now_secs = clock::now().secs();
+        let coffer_now_secs = manager.wall_time().secs();
         let answer = swarmkit::GetRootCaCertificateResponse { certificate, coffer_now_secs };
         Ok(Response::new(answer))
     }

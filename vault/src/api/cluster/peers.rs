@@ -168,7 +168,13 @@ impl Managers for Daemon {
         _request: Request<v1::HelloRequest>,
     ) -> Result<Response<v1::HelloResponse>, Status> {
         let manager = self.manager()?;
+        let fitness = manager.fitness();
         Ok(Response::new(v1::HelloResponse {
+            has_responsive_disk: fitness.has_responsive_disk,
+            has_free_space: fitness.has_free_space,
+            has_agreed_clock: fitness.has_agreed_clock,
+            has_compared: manager.consensus().digests().last_request().is_some(),
+            has_conflict: manager.consensus().conflict_index().is_some(),
             node_id: manager.node_id().to_string(),
             clock: clock::now().nanos(),
             applied: manager.consensus().view().applied_index(),

@@ -6,8 +6,11 @@
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::MANAGERS_LISTED_MAX;
+use coffer_core::limits::PROBE_TIMEOUT;
+use coffer_core::time::Timestamp;
 use coffer_manager::client::peers::{members_to, rollovers_from};
 use coffer_os::address;
+use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::peers_server::Peers;
@@ -49,6 +52,18 @@ impl Peers for Daemon {
         };
         let admitted = || present.into_iter().find(is_admitted);
         let caller = member.or_else(admitted).or_else(successor);
+        // A probe precedes every election after an outage, so the new leader knows these clocks.
+        if let Some((_, raft_id)) = member {
+            let time = Timestamp::from_nanos(request.clock);
+            manager.consensus().stamps().record_peer(raft_id, time, PROBE_TIMEOUT / 2);
+        }
+        let is_key_old = caller.is_none()
+            && NodeId::parse(&request.node_id).is_ok_and(|id| {
+                let rollovers = rollovers_from(&request.rollovers);
+                let raft_id = manager.dialer().known_member(id).map(|member| member.raft_id);
+                request.members.iter().any(|listed| Some(listed.raft_id) == raft_id)
+                    && manager.authenticate(id, &rollovers, key).is_none()
+            });
         if let Some((caller, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
             manager.verify_address(caller, key, addr.to_string());
         }
@@ -60,6 +75,8 @@ impl Peers for Daemon {
         Ok(Response::new(v1::ProbeResponse {
             deleted: deleted.map(|(_, raft_id)| *raft_id).collect(),
             node_id: own.node.to_string(),
+            clock: clock::now().nanos(),
+            is_key_old,
             addr: manager.probed_address(),
             recovery_epoch: own.recovery_epoch,
             has_leader: manager.consensus().raft_status().leader.is_some(),

@@ -1,5 +1,6 @@
 //! `Managers.Report`, which shares a manager's local status with the other managers.
 
+use coffer_core::health::StateDigest;
 use coffer_core::health::own_warnings;
 use coffer_manager::Manager;
 use coffer_proto::v1;
@@ -17,9 +18,18 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         node_id: one.node_id.clone(),
         matched: one.matched,
         silent_ms: one.silent_millis,
+        stuck_ms: one.stuck_millis,
     });
     let warnings = own_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
+    let digests = manager.consensus().digests().latest().into_iter();
+    let digests = digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
+        index,
+        version,
+        digest,
+    });
     v1::ReportResponse {
+        has_conflict: facts.conflict_index.is_some(),
+        digests: digests.collect(),
         term: standing.term,
         leader_id: standing.leader_member().map_or_else(String::new, |one| one.node_id.clone()),
         last_index: standing.last_index,

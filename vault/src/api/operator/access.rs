@@ -10,7 +10,7 @@ use coffer_core::state::command::{Action, Actor};
 use coffer_core::state::table::Table;
 use coffer_core::token_bucket::Rate;
 use coffer_manager::RequestContext;
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::token::TokenSecret;
 use coffer_proto::v1;
 use coffer_proto::v1::access_server::Access;
@@ -53,7 +53,7 @@ impl Access for Daemon {
         Ok(Response::new(v1::ChallengeResponse {
             provider,
             cluster_id: self.manager()?.membership().cluster.to_string(),
-            challenge: login::challenge(&key, clock::now().secs()),
+            challenge: login::challenge(&key, self.manager()?.wall_time().secs()),
         }))
     }
 

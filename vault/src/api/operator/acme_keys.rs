@@ -4,7 +4,6 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::acme::{AcmeAction, KeySpec};
 use coffer_core::id::ObjectId;
 use coffer_core::state::command::Action;
-use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::acme_keys_server::AcmeKeys;
 use tonic::{Request, Response, Status};
@@ -43,6 +42,7 @@ impl AcmeKeys for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let all = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
         let visible = all.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
+        let now = self.manager()?.wall_time();
         let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
             id: key.id.to_string(),
             profile: key.spec.profile.clone(),
@@ -52,7 +52,7 @@ impl AcmeKeys for Daemon {
             uses_max: key.spec.uses_max,
             expires_at: key.expiry_secs,
             creator: key.creator.as_ref().map_or("root", |one| one.name.as_str()).to_owned(),
-            status: view.state.acme_key_status(key, clock::now()).to_string(),
+            status: view.state.acme_key_status(key, now).to_string(),
         });
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))
     }

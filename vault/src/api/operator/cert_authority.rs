@@ -2,9 +2,9 @@
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::state::State;
+use coffer_core::time::Timestamp;
 use coffer_core::workload::{Ca, Phase};
 use coffer_manager::CaChange;
-use coffer_os::clock;
 use coffer_pki::key::KeyDocument;
 use coffer_proto::v1;
 use coffer_proto::v1::cert_authority_server::CertAuthority;
@@ -85,8 +85,8 @@ impl Daemon {
         &self,
         request: &Request<T>,
     ) -> Result<Response<v1::CertAuthorityStatus>, Status> {
-        let (_, view, rights) = self.view_for(request).await?;
-        Ok(Response::new(status(&view.state, &rights)))
+        let (manager, view, rights) = self.view_for(request).await?;
+        Ok(Response::new(status(&view.state, &rights, manager.wall_time())))
     }
 }
 
@@ -99,7 +99,7 @@ fn parse_key(pem: &[u8]) -> Result<KeyDocument, Status> {
     })
 }
 
-fn status(state: &State, rights: &Rights) -> v1::CertAuthorityStatus {
+fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthorityStatus {
     let Some(authority) = &state.workload().authority else {
         return v1::CertAuthorityStatus::default();
     };
@@ -121,7 +121,7 @@ fn status(state: &State, rights: &Rights) -> v1::CertAuthorityStatus {
         Phase::Distributing { .. } => v1::CertRotationPhase::Distributing,
         Phase::Reissuing => v1::CertRotationPhase::Reissuing,
     };
-    let blockers = state.rotation_blockers(clock::now().secs());
+    let blockers = state.rotation_blockers(now.secs());
     let visible = blockers.iter().filter(|one| rights.may(Verb::See, Kind::Cert, &one.scope));
     v1::CertAuthorityStatus {
         cas: authority.cas.iter().map(message).collect(),

@@ -8,7 +8,6 @@ use coffer_core::state::command::Action;
 use coffer_core::state::{CertificateStatus, TaskCertificateState};
 use coffer_core::workload::{CertAction, DEFAULT_PROFILE, Profile, ProfileSpec, Record};
 use coffer_manager::SignRequest;
-use coffer_os::clock;
 use coffer_pki::workload::{Csr, NAMES_MAX, Name, Reason, Serial, Usage};
 use coffer_proto::v1;
 use coffer_proto::v1::cert_profiles_server::CertProfiles;
@@ -46,8 +45,9 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::ListCertsRequest>,
     ) -> Result<Response<v1::ListCertsResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let (asked, now_secs) = (request.get_ref(), clock::now().secs());
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let asked = request.get_ref();
+        let now_secs = manager.wall_time().secs();
         let name = given(&asked.name).map(Name::parse).transpose().map_err(invalid)?;
         let is_wanted = |record: &Record| {
             let request = &record.request;
@@ -78,9 +78,12 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::InspectCertRequest>,
     ) -> Result<Response<v1::Cert>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (manager, view, rights) = self.view_for(&request).await?;
         let record = rights.find_certificate(&view.state, &request.get_ref().serial).or_status()?;
-        Ok(Response::new(cert(record, view.state.certificate_status(record, clock::now().secs()))))
+        Ok(Response::new(cert(
+            record,
+            view.state.certificate_status(record, manager.wall_time().secs()),
+        )))
     }
 
     async fn revoke(
@@ -116,8 +119,9 @@ impl Certs for Daemon {
         &self,
         request: Request<v1::TaskCertsRequest>,
     ) -> Result<Response<v1::TaskCertsResponse>, Status> {
-        let (_, view, rights) = self.view_for(&request).await?;
-        let (state, now_secs) = (&view.state, clock::now().secs());
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let state = &view.state;
+        let now_secs = manager.wall_time().secs();
         let service = rights.find_service(state, &request.get_ref().service).or_status()?;
         let mut all: Vec<_> = state.task_certificates(service).collect();
         let omitted = all.len().saturating_sub(TASK_CERTS_MAX);

@@ -9,7 +9,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::limits::CHALLENGE_SECS;
 use coffer_core::state::State;
 use coffer_manager::{Manager, RateLimitKind, RequestContext};
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
 use coffer_pki::public::KeyDigest;
@@ -110,7 +110,7 @@ async fn create_session(
         );
         return Ok(Box::pin(entering).await?);
     }
-    if !is_fresh(&request.challenge, &key, clock::now().secs()) {
+    if !is_fresh(&request.challenge, &key, manager.wall_time().secs()) {
         return Err(Status::permission_denied(
             "the login took more than two minutes, or the manager was restarted: try again",
         ));

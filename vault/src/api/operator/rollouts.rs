@@ -6,6 +6,7 @@ use std::time::Duration;
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::secret::{Class, Versioned};
 use coffer_core::state::{Recipient, RecipientGroup, RecipientStatus, State};
+use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
 use coffer_proto::v1::{self, InspectValueRequest, RecipientState};
 use tonic::{Request, Response, Status};
@@ -47,7 +48,7 @@ async fn watch(
     let found = rights.find_value(&view.state, class, &reference).or_status()?;
     let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
         let object = rights.find_value(&view.state, class, &reference).or_status()?;
-        let mut message = rollout(&view.state, rights, class, object);
+        let mut message = rollout(&view.state, rights, class, object, manager.now());
         message.value.get_or_insert_default().certificate_expires_at =
             manager.meters().stored_certificates.expires_at(class, object);
         Ok(message)
@@ -55,8 +56,14 @@ async fn watch(
     Ok(convert::response_for_named_object(changes, found.id, found.name.as_str()))
 }
 
-fn rollout(state: &State, rights: &Rights, class: Class, object: &Versioned) -> v1::Rollout {
-    let mut value = convert::value_with_versions(state, rights, class, object);
+fn rollout(
+    state: &State,
+    rights: &Rights,
+    class: Class,
+    object: &Versioned,
+    now: Timestamp,
+) -> v1::Rollout {
+    let mut value = convert::value_with_versions(state, rights, class, object, now);
     holders::describe(state, rights, object, &mut value);
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);

@@ -86,7 +86,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
         length: u32::try_from(schedule.length).unwrap_or(u32::MAX),
         timeout_secs: schedule.timeout_secs,
         author: rotation.author.as_ref().map_or_else(|| "root".to_owned(), ToString::to_string),
-        is_paused: rotation.is_paused,
+        is_paused: rotation.paused_index.is_some(),
         step: rotation.step.word().to_owned(),
         rounds: rotation.rounds,
         last_at: rotation.last_at.map_or(0, nanos),

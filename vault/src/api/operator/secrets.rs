@@ -216,7 +216,8 @@ pub(in crate::api) async fn inspect_secret(
         audit_requested(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
     }
     let object = rights.find_value(&view.state, class, reference).or_status()?;
-    let mut value = convert::value_with_versions(&view.state, &rights, class, object);
+    let mut value =
+        convert::value_with_versions(&view.state, &rights, class, object, manager.now());
     holders::describe(&view.state, &rights, object, &mut value);
     value.certificate_expires_at = manager.meters().stored_certificates.expires_at(class, object);
     if class == Class::Config {

@@ -6,6 +6,7 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::backups::Backups;
 use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::health::expired_here;
 use coffer_core::health::unlock::locked_warnings;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
@@ -31,8 +32,12 @@ pub(in crate::api) fn locked(unlock_failure: Option<&str>) -> v1::StatusResponse
     }
 }
 
-/// Returns a worker's status, including the manager that it is connected to.
-pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse {
+/// Returns a worker's status, including the manager that it is connected to. `expired` lists
+/// the holders of expired certificates on this node.
+pub(in crate::api) async fn worker_status(
+    worker: &Worker,
+    expired: &[String],
+) -> v1::StatusResponse {
     let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
@@ -41,12 +46,14 @@ pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse
         id: "no-majority".to_owned(),
     };
     let through = worker.seen().through;
+    let no_majority = (through.is_some() && !has_read).then_some(no_majority);
+    let warnings = no_majority.into_iter().chain(expired_here(expired).map(warning));
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         certificate_expiry: worker.claim().map_or(0, |claim| claim.not_after_secs),
-        warnings: if has_read { Vec::new() } else { vec![no_majority] },
+        warnings: warnings.collect(),
         worker: Some(v1::WorkerState {
             manager_addr: through.map_or_else(String::new, |peer| peer.addr),
         }),

@@ -18,15 +18,15 @@ use coffer_proto::v1::{
     JoinTokensResponse, KeyStatus, KeyStatusRequest, KeyStatusResponse, LeaveRequest,
     LeaveResponse, NodeRole, PendingUnlockKey, RecoverableState, RotateKeysRequest,
     RotateKeysResponse, RotateTokenRequest, StatusRequest, StatusResponse, SwarmSettings,
-    UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse, UpdateSwarmRequest,
-    UpdateSwarmResponse,
+    TimeRequest, TimeResponse, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest, UnlockResponse,
+    UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use coffer_raft::{Freshness, View};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::{api_port, nodes, status};
+use super::{api_port, nodes, status, time};
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
@@ -194,7 +194,9 @@ impl Swarm for Daemon {
             Err(CallError::Worker) => {
                 let changing = || Status::unavailable("this node is changing its role: try again");
                 let worker = self.worker().ok_or_else(changing)?;
-                Ok(Response::new(status::worker_status(&worker).await))
+                Ok(Response::new(
+                    status::worker_status(&worker, &self.expired_certificates()).await,
+                ))
             }
             Err(error) => Err(error.into()),
         }
@@ -334,6 +336,13 @@ impl Swarm for Daemon {
         let text = Zeroizing::new(request.into_inner().unlock_key);
         self.unlock(text, user).await.map_err(|error| errors::of_unlock(&error))?;
         Ok(Response::new(UnlockResponse {}))
+    }
+
+    async fn time(&self, request: Request<TimeRequest>) -> Result<Response<TimeResponse>, Status> {
+        let context = convert::request_context(&request, &[])?;
+        let manager = self.manager()?;
+        time::change(&manager, context, request.into_inner().change).await?;
+        time::describe(&manager).await.map(Response::new)
     }
 
     async fn await_lock(

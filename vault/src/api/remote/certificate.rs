@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use coffer_core::cluster::Cluster;
 use coffer_manager::{AccessError, Manager};
-use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_pki::client::ClientCertificate;
 use coffer_pki::login::{LIFETIME_SECS, SERVER_NAME, certificate_pem};
@@ -60,7 +59,7 @@ impl Certificates {
         let (cluster, node) = (view.state.cluster()?, view.state.node(manager.node_id())?);
         let root = &cluster.api_root.as_ref()?.certificate;
         let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
-        let (now_secs, mut own) = (clock::now().secs(), self.own.lock());
+        let (now_secs, mut own) = (manager.wall_time().secs(), self.own.lock());
         let is_good = |one: &Issued| {
             let is_young =
                 now_secs.checked_sub(one.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);

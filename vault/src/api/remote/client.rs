@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_os::clock;
 use coffer_pki::client::ClientCertificate;
 use coffer_pki::workload::Serial;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -61,7 +60,7 @@ impl Client {
     /// Checks the client, verifying its chain again if the files have changed or a certificate has
     /// expired.
     pub(super) fn verify(&mut self) -> Result<(), ClientRejection> {
-        let now_secs = clock::now().secs();
+        let now_secs = self.daemon.wall_time().secs();
         // Verify the chain first. Anyone can present a certificate, so the checks below should only
         // cause warnings for certificates that the CA issued.
         if now_secs > self.good_until_secs {

@@ -6,7 +6,6 @@ use coffer_core::id::ObjectId;
 use coffer_core::secret::{Class, Version};
 use coffer_core::state::State;
 use coffer_manager::{Manager, ValueError};
-use coffer_os::clock;
 use coffer_pki::validity::Validity;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -76,7 +75,7 @@ fn load(
     };
     let chain = open(chain)?;
     let validity = Validity::of_first(chain.expose()).ok_or(PairError::Chain)?;
-    if !(validity.not_before_secs..=validity.not_after_secs).contains(&clock::now().secs()) {
+    if !(validity.not_before_secs..=validity.not_after_secs).contains(&manager.wall_time().secs()) {
         return Err(PairError::Validity);
     }
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.expose()).collect();

@@ -15,7 +15,6 @@ use coffer_tests::cluster::id;
 use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, faketime, wait_until};
 
-use super::small_clusters::with_clocks;
 use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 const LOSS: &str = "the audit log '{log}' of manager";
@@ -78,7 +77,7 @@ fn tamper(node: &Node, older: &Path) {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
-    let nodes = with_clocks::<3>();
+    let nodes = faketime::nodes::<3>();
     let (all, [honest, other, taken]) = (form(&nodes, &[]), &nodes);
     let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());

@@ -1,9 +1,11 @@
 //! Tests the warnings about workload certificates, and the CA's upkeep over the years.
 
+use coffer_tests::cluster::{add_worker, wait_listed};
 use coffer_tests::cluster::{demote, id, nodes};
+use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, faketime, wait_until};
+use rustix::process::Signal;
 
-use super::small_clusters::with_clocks;
 use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 use crate::access::people::words;
 
@@ -44,7 +46,7 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     const UNLOADED: &str = "may still be using an expiring or revoked certificate";
     const STALLED: &str = "a new root for workloads has been waiting";
     const EXPIRING: &str = "the signing CA for workloads";
-    let [node] = with_clocks::<1>();
+    let [node] = faketime::nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
     run(&node, "swarm init");
     let issue = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
@@ -82,12 +84,27 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
 
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
-fn manager_with_a_wrong_clock_does_not_sign() {
-    let nodes = with_clocks::<3>();
-    let _all = form(&nodes, &[]);
-    let issue = format!("cert issue --force -o {} web", nodes[0].scratch().path("tls").display());
-    run(&nodes[2], &issue);
-    faketime::step(&nodes[2], -1_800);
-    wait_until("the manager refuses", || nodes[2].coffer(&words(&issue)).stderr.contains("clock"));
-    run(&nodes[0], &issue);
+fn expired_certificate_on_a_cut_off_worker_is_reported() {
+    const ON_WORKER: &str = "hold an expired certificate on this node";
+    const ON_MANAGER: &str = "may still be running with an expired certificate";
+    let nodes = faketime::nodes::<2>();
+    let [manager, worker] = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
+    run(manager.node, "swarm init");
+    let worker_id = add_worker(worker.node, manager.node);
+    run(
+        manager.node,
+        "service create --name api --cert tls --constraint node.role==worker -- sleep 1000",
+    );
+    wait_until("the node reports", || run(manager.node, "cert ps api").contains("loaded"));
+
+    manager.kill();
+    nodes.iter().for_each(|node| faketime::step(node, 8 * DAY));
+    wait_until("the worker warns", || worker.reports(Warning::of(ON_WORKER)));
+    worker.signal(Signal::STOP);
+    manager.restart(&[]);
+    wait_listed(manager.node, &worker_id, "Down");
+    wait_for_warning(ON_MANAGER, &[&manager]);
+    worker.signal(Signal::CONT);
+    wait_until_cleared(ON_MANAGER, &[&manager]);
+    wait_until_cleared(ON_WORKER, &[&worker]);
 }

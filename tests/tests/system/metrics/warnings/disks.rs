@@ -3,8 +3,12 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
+use coffer_tests::cluster::leader;
 use coffer_tests::cluster::nodes;
+use coffer_tests::needs;
+use coffer_tests::wait::holds_for;
 use coffer_tests::{BadDisk, wait_until};
 
 use super::{form, wait_for_warning, wait_until_cleared};
@@ -52,4 +56,39 @@ fn disk_problems_are_reported_by_all_managers() {
     assert!(Command::new("umount").args(["--lazy", small]).status().unwrap().success());
     all.iter().for_each(super::WatchedNode::kill);
     drop(disk);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn leader_with_a_full_disk_hands_over_if_another_has_room() {
+    needs::root();
+    let nodes = nodes::<2>();
+    let ballasts = nodes.each_ref().map(|node| {
+        fs::create_dir_all(node.state_dir()).unwrap();
+        let mount = ["-t", "tmpfs", "-o", "size=260m,mode=700", "tmpfs"];
+        assert!(
+            Command::new("mount").args(mount).arg(node.state_dir()).status().unwrap().success()
+        );
+        node.state_dir().join("ballast")
+    });
+    let all = form(&nodes, &[]);
+    let first_leader = leader(&nodes.each_ref());
+    let other = 1 - first_leader;
+    for full in [other, first_leader] {
+        fs::write(&ballasts[full], vec![1_u8; 120 << 20]).unwrap();
+        wait_for_warning("nearly full", &[&all[0], &all[1]]);
+        // Outlast the leader's poll of the other manager's disk.
+        holds_for("the leader stays", Duration::from_secs(6), || {
+            leader(&nodes.each_ref()) == first_leader
+        });
+    }
+    fs::remove_file(&ballasts[other]).unwrap();
+    wait_until("the other manager leads", || leader(&nodes.each_ref()) == other);
+    nodes[other].coffer(&["service", "create", "--name", "app", "--", "sleep", "1000"]).succeeded();
+    for node in &nodes {
+        assert!(
+            Command::new("umount").arg("--lazy").arg(node.state_dir()).status().unwrap().success()
+        );
+    }
+    all.iter().for_each(super::WatchedNode::kill);
 }

@@ -2,7 +2,6 @@
 
 use coffer_tests::{faketime, wait_until};
 
-use super::small_clusters::with_clocks;
 use super::{form, wait_for_warning, wait_until_cleared};
 
 const CRASHING: &str = "tasks of these services keep failing";
@@ -11,7 +10,7 @@ const SHORT: &str = "these services have had too few running tasks";
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn crashing_and_underreplicated_services_are_reported() {
-    let nodes = with_clocks::<3>();
+    let nodes = faketime::nodes::<3>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
     let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();

@@ -14,19 +14,10 @@ use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 const DAY: i64 = 86_400;
 
-/// Returns nodes whose clocks the test can set.
-pub(super) fn with_clocks<const COUNT: usize>() -> [Node; COUNT] {
-    let nodes = nodes::<COUNT>();
-    nodes.map(|node| {
-        let environment = faketime::environment(&node);
-        node.with_environment(environment)
-    })
-}
-
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn two_managers_warn_about_their_count_and_clock_skew() {
-    let nodes = with_clocks::<2>();
+    let nodes = faketime::nodes::<2>();
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1]];
     wait_for_warning("two managers are no safer than one", &watched);
@@ -67,7 +58,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn single_manager_warns_about_backups_and_root_expiry() {
-    let [node] = with_clocks::<1>();
+    let [node] = faketime::nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
     node.coffer(&["swarm", "init"]).assert_ok();
     faketime::step(&node, DAY + 60);

@@ -1,237 +1,174 @@
-//! Example and property tests for timestamps under misbehaving clocks.
-
-use proptest::prelude::*;
+//! Tests for the cluster's time with one, two, three and five voters.
 
 use super::*;
 
-const SEC: u64 = 1_000_000_000;
-const NOON: u64 = 1_800_000_000;
+const SECOND: u64 = 1_000_000_000;
+const START: Timestamp = Timestamp::from_secs(1_800_000_000);
+const YEAR: i64 = 365 * 86_400;
 
-fn at(secs: u64) -> Timestamp {
-    Timestamp::from_nanos(secs * SEC)
+/// A voter whose last applied entry was stamped at `START`, and the time that has passed since.
+struct Voter {
+    stamper: Stamper,
+    steady_ns: u64,
 }
 
-fn alone(steady_secs: u64, wall_secs: u64) -> Readings<'static> {
-    Readings { steady_ns: steady_secs * SEC, wall: at(wall_secs), managers: 1, others: &[] }
-}
-
-/// Feeds pairs of monotonic and wall clock readings, in seconds, to a single manager's stamper.
-/// Returns each timestamp in seconds after noon, the clock status, and whether the clock was
-/// followed.
-fn run(readings: &[(u64, u64)]) -> Vec<(u64, ClockStatus, bool)> {
-    let mut stamper = Stamper::default();
-    let stamped = readings.iter().map(|(steady, wall)| {
-        let Stamped { at, clock, is_followed } = stamper.stamp(alone(*steady, NOON + wall));
-        (at.nanos() / SEC - NOON, clock, is_followed)
-    });
-    stamped.collect()
-}
-
-fn ahead(secs: u64) -> ClockStatus {
-    ClockStatus::Ahead { by_ns: secs * SEC }
-}
-
-fn behind(secs: u64) -> ClockStatus {
-    ClockStatus::Behind { by_ns: secs * SEC }
-}
-
-#[test]
-fn steady_clock_is_followed() {
-    let readings = [(0, 0), (1, 1), (100, 100), (101, 104), (102, 102), (104, 104)];
-    let stamps: Vec<_> = run(&readings).into_iter().map(|(at, ..)| at).collect();
-    assert_eq!(
-        stamps,
-        [0, 1, 100, 104, 104, 105],
-        "timestamps slow to half speed instead of going backward"
-    );
-    assert!(
-        run(&readings).iter().all(|(_, clock, followed)| *clock == ClockStatus::Fine && *followed)
-    );
-}
-
-#[test]
-fn clock_off_by_exactly_the_limit_is_followed() {
-    for (readings, expected) in [
-        ([(0, 0), (1, 6)], 6),
-        ([(10, 10), (11, 6)], 10),
-        // If the clock stops, timestamps stop too rather than running ahead.
-        ([(0, 0), (2, 0)], 0),
-    ] {
-        assert_eq!(run(&readings)[1], (expected, ClockStatus::Fine, true), "{readings:?}");
-    }
-}
-
-#[test]
-fn large_clock_correction_is_applied_in_several_steps() {
-    let stamps: Vec<_> =
-        run(&[(0, 0), (10, 5), (11, 16), (12, 17)]).into_iter().map(|(at, ..)| at).collect();
-    assert_eq!(stamps, [0, 5, 11, 17]);
-}
-
-#[test]
-fn observing_an_old_stamp_does_not_lose_elapsed_time() {
-    let mut stamper = Stamper::default();
-    stamper.stamp(alone(0, NOON));
-    stamper.observe(10 * SEC, at(NOON));
-    assert_eq!(stamper.stamp(alone(10, NOON + 10)).at, at(NOON + 10));
-}
-
-#[test]
-fn forward_jump_is_followed_only_after_it_persists() {
-    assert_eq!(
-        run(&[(0, 0), (1, 3601), (5, 3605), (11, 3611), (12, 3612)]),
-        [
-            (0, ClockStatus::Fine, true),
-            (1, ahead(3600), false),
-            (5, ahead(3600), false),
-            (3611, ahead(3600), true),
-            (3612, ClockStatus::Fine, true),
-        ]
-    );
-}
-
-#[test]
-fn reverted_jump_has_no_effect() {
-    assert_eq!(
-        run(&[(0, 0), (1, 3601), (8, 8), (9, 9), (20, 3620)]),
-        [
-            (0, ClockStatus::Fine, true),
-            (1, ahead(3600), false),
-            (8, ClockStatus::Fine, true),
-            (9, ClockStatus::Fine, true),
-            (20, ahead(3600), false),
-        ]
-    );
-}
-
-#[test]
-fn stamps_slow_down_after_a_backward_jump() {
-    assert_eq!(
-        run(&[(1000, 1000), (1010, 410), (1020, 420), (1030, 430), (3000, 2400)]),
-        [
-            (1000, ClockStatus::Fine, true),
-            (1010, behind(600), false),
-            // The jump has persisted, so timestamps advance at half speed until the clock catches
-            // up.
-            (1015, behind(600), true),
-            (1020, behind(585), true),
-            (2400, ClockStatus::Fine, true),
-        ]
-    );
-}
-
-#[test]
-fn startup_trusts_the_clock_but_reports_large_offsets() {
-    let year = STARTUP_CLOCK_GAP_NS_MAX / SEC;
-    for (wall, expected, clock) in [
-        (NOON, NOON, ClockStatus::Fine),
-        (NOON + 86_400, NOON + 86_400, ClockStatus::Fine),
-        (NOON + year, NOON + year, ClockStatus::Fine),
-        (NOON + year + 1, NOON + year + 1, ahead(year + 1)),
-        (NOON - 5, NOON, ClockStatus::Fine),
-        (NOON - 6, NOON, behind(6)),
-        (NOON - 60, NOON, behind(60)),
-    ] {
+impl Voter {
+    fn starting(voters: usize) -> Self {
         let mut stamper = Stamper::default();
-        stamper.observe(0, at(NOON));
-        let stamped = stamper.stamp(alone(7, wall));
-        assert_eq!((stamped.at, stamped.clock), (at(expected), clock), "wall {wall}");
+        stamper.set_voters(0, (0..).take(voters).collect());
+        stamper.observe(0, Reading { wall: START, steady_ns: 0 });
+        Self { stamper, steady_ns: 0 }
     }
-    let first = Stamper::default().stamp(alone(7, NOON));
-    assert_eq!(
-        (first.at, first.clock),
-        (at(NOON), ClockStatus::Fine),
-        "the cluster has no earlier timestamp"
-    );
-}
 
-#[test]
-fn clock_jump_is_accepted_immediately_if_majority_agrees() {
-    let hour = NOON + 3600;
-    for (managers, others, is_followed) in [
-        (3, &[hour + 1, NOON][..], true),
-        (3, &[NOON, NOON + 1], false),
-        (3, &[], false),
-        (2, &[NOON], false),
-        (2, &[hour], true),
-        (5, &[hour, hour, 0, 0], true),
-        (5, &[hour, NOON, NOON, NOON], false),
-    ] {
-        let others: Vec<_> = others.iter().copied().map(at).collect();
-        let mut stamper = Stamper::default();
-        let agreed = [at(NOON); 4];
-        let start = Readings { managers, others: &agreed[..managers - 1], ..alone(0, NOON) };
-        assert_eq!(stamper.stamp(start).at, at(NOON));
-        let jumped = Readings { managers, others: &others, ..alone(1, hour) };
-        let stamped = stamper.stamp(jumped);
-        assert_eq!(stamped.is_followed, is_followed, "{managers} managers, {others:?}");
-        let expected = if is_followed { at(hour) } else { at(NOON + 1) };
-        assert_eq!(stamped.at, expected, "{managers} managers, {others:?}");
-        assert_eq!(stamped.clock, ahead(3599));
+    fn running(voters: usize) -> Self {
+        let mut voter = Self::starting(voters);
+        voter.stamper.resume();
+        voter
     }
-}
 
-#[test]
-fn startup_without_majority_continues_from_the_last_stamp() {
-    let mut stamper = Stamper::default();
-    stamper.observe(0, at(NOON));
-    let others = [at(NOON), at(NOON)];
-    let mut read = |steady| {
-        let now = Readings { managers: 3, others: &others, ..alone(steady, NOON + 9_999) };
-        stamper.stamp(now).at
-    };
-    assert_eq!([read(100), read(101), read(160)], [at(NOON), at(NOON + 1), at(NOON + 60)]);
-}
+    fn reading(&self, offset_secs: i64) -> Reading {
+        let wall = Timestamp::from_secs(START.secs().saturating_add_signed(offset_secs));
+        Reading { wall: wall.plus(self.steady_ns), steady_ns: self.steady_ns }
+    }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
-
-    /// The monotonic clock always advances, while the wall clock is arbitrary.
-    #[test]
-    fn stamps_are_monotonic_and_jumps_need_a_majority(
-        steps in prop::collection::vec((0..30 * SEC, 0..100_000 * SEC, any::<bool>()), 1..60),
-        managers in 1..4_usize,
-    ) {
-        let mut stamper = Stamper::default();
-        let (mut steady_ns, mut last) = (0, None::<Timestamp>);
-        for (passed, wall, agree) in steps {
-            steady_ns += passed;
-            let wall = at(NOON).plus(wall);
-            let others = vec![if agree { wall } else { Timestamp::default() }; managers - 1];
-            let stamped = stamper.stamp(Readings { steady_ns, wall, managers, others: &others });
-            if let Some(last) = last {
-                prop_assert!(stamped.at >= last);
-                let bound = last.plus(passed).plus(STAMP_AHEAD_NS);
-                let is_agreed = stamped.is_followed && (managers == 1 || agree);
-                prop_assert!(stamped.at <= bound || is_agreed, "{stamped:?} after {last:?}");
-            }
-            last = Some(stamped.at);
+    /// Returns the times, given how far the reachable clocks are ahead, starting with the local one.
+    fn times(&mut self, offsets_secs: &[i64]) -> Times {
+        for (raft_id, offset) in (1..).zip(&offsets_secs[1..]) {
+            self.stamper.record_peer(raft_id, self.reading(*offset), 0);
         }
+        self.stamper.times(self.reading(offsets_secs[0]))
     }
 
-    /// If no other clock agrees with a jump, or no jump persists, timestamps never run more than
-    /// `STAMP_AHEAD_NS` ahead of elapsed time. Many small jumps must not add up to more.
-    #[test]
-    fn total_drift_is_bounded_without_agreement(
-        steps in prop::collection::vec((1..SEC, 0..1_000_u64), 1..200),
-        is_alone in any::<bool>(),
-    ) {
-        let mut stamper = Stamper::default();
-        let others = [Timestamp::default(), Timestamp::default()];
-        let (managers, others) = if is_alone { (1, &others[..0]) } else { (3, &others[..]) };
-        let agreed = [at(NOON), at(NOON)];
-        let start = Readings { steady_ns: 0, wall: at(NOON), managers, others: &agreed };
-        stamper.stamp(start);
-        let mut steady_ns = 0;
-        for (number, (passed, off)) in (0_u64..).zip(steps) {
-            steady_ns += passed;
-            // With one manager, make the clock jump to a different offset each time so that no jump
-            // persists. With several managers, the clock may also stop or drift.
-            let off = if is_alone { off % 6 + 11 * (number % 2) * (number + 1) } else { off };
-            let wall = at(NOON + off).plus(steady_ns);
-            let stamped = stamper.stamp(Readings { steady_ns, wall, managers, others });
-            let bound = at(NOON).plus(steady_ns).plus(STAMP_AHEAD_NS);
-            prop_assert!(stamped.at <= bound, "{stamped:?} after {steady_ns} ns");
-        }
+    fn offset(&self, time: Timestamp) -> i64 {
+        time.signed_since(START.plus(self.steady_ns)) / 1_000_000_000
+    }
+
+    fn stamp(&mut self, offsets_secs: &[i64]) -> i64 {
+        let stamp = self.times(offsets_secs).stamp;
+        self.offset(stamp)
+    }
+}
+
+#[test]
+fn running_cluster_follows_as_far_as_a_majority() {
+    for (voters, clocks, expected) in [
+        (2, &[YEAR, 0][..], 0),
+        (2, &[0, YEAR], 0),
+        (2, &[YEAR], 0),
+        (2, &[YEAR, 100], 100),
+        (3, &[YEAR, 0, 0], 0),
+        (3, &[YEAR, 0], 0),
+        (3, &[0, YEAR, 100], 100),
+        (3, &[-YEAR, -YEAR, -YEAR], 0),
+        (5, &[YEAR, YEAR, 0, 0, 0], 0),
+        (5, &[YEAR, YEAR, 0], 0),
+        (5, &[0, 0, 100, 200, YEAR], 100),
+    ] {
+        assert_eq!(Voter::running(voters).stamp(clocks), expected, "{voters} {clocks:?}");
+    }
+}
+
+#[test]
+fn cluster_resumes_at_the_median_of_plausible_clocks() {
+    for (voters, clocks, expected) in [
+        (1, &[YEAR][..], YEAR),
+        (1, &[-YEAR], 0),
+        (2, &[YEAR, 100], 100),
+        (2, &[-YEAR, 100], 100),
+        (3, &[YEAR], 0),
+        (3, &[YEAR, 100, 100], 100),
+        (3, &[YEAR, YEAR, YEAR], YEAR),
+        (3, &[-YEAR, -YEAR, 100], 100),
+        // Clocks that are slightly behind the last stamp still count.
+        (3, &[YEAR, -2, -2], 0),
+        (5, &[YEAR, YEAR, 100, 100], 100),
+        (5, &[YEAR, -YEAR, 100, 200, 300], 200),
+    ] {
+        assert_eq!(Voter::starting(voters).stamp(clocks), expected, "{voters} {clocks:?}");
+    }
+}
+
+#[test]
+fn restarted_voter_refuses_by_its_own_clock_at_first() {
+    let mut voter = Voter::starting(3);
+    assert_eq!(voter.times(&[YEAR]).now, voter.reading(YEAR).wall);
+    assert_eq!(voter.times(&[YEAR, 0]).now, START);
+}
+
+#[test]
+fn jump_that_never_reached_the_log_is_forgotten() {
+    let mut voter = Voter::running(3);
+    assert_eq!(voter.stamp(&[YEAR, YEAR, 0]), YEAR);
+    assert_eq!(voter.stamp(&[0, 0, 0]), 0);
+}
+
+#[test]
+fn outvoted_clock_is_replaced_by_the_median() {
+    for (voters, clocks, expected) in [
+        (1, &[YEAR][..], YEAR),
+        (2, &[YEAR, 0], 0),
+        (2, &[-YEAR, 0], 0),
+        (2, &[0, YEAR], 0),
+        (3, &[30, 0, 0], 30),
+        (3, &[-YEAR, 0, 0], 0),
+        (3, &[YEAR, 0], 0),
+        (3, &[0, YEAR, YEAR], YEAR),
+        (5, &[YEAR, YEAR, 0, 0, 0], 0),
+    ] {
+        let mut voter = Voter::running(voters);
+        let times = voter.times(clocks);
+        assert_eq!(voter.offset(times.wall), expected, "{voters} {clocks:?}");
+        assert_eq!(times.is_outvoted, expected != clocks[0], "{voters} {clocks:?}");
+    }
+}
+
+#[test]
+fn lone_voter_follows_a_jump_only_once_it_lasts() {
+    let mut voter = Voter::running(1);
+    for (steady_secs, clock, expected) in
+        [(0, YEAR, 0), (9, YEAR, 0), (10, 0, 0), (11, YEAR, 0), (20, YEAR, 0), (21, YEAR, YEAR)]
+    {
+        voter.steady_ns = steady_secs * SECOND;
+        assert_eq!(voter.stamp(&[clock]), expected, "at {steady_secs} s");
+    }
+}
+
+#[test]
+fn old_reading_of_another_clock_is_ignored() {
+    let mut voter = Voter::running(3);
+    voter.times(&[0, YEAR]);
+    assert_eq!(
+        voter.stamper.offset_of(1, voter.reading(0)).map(|it| it.ahead_ms()),
+        Some(YEAR * 1_000)
+    );
+    voter.steady_ns = CLOCK_READING_TTL_NS;
+    assert_eq!(voter.stamp(&[YEAR]), 0);
+    assert_eq!(voter.stamper.offset_of(1, voter.reading(0)), None);
+}
+
+#[test]
+fn only_a_new_era_sets_the_time_back() {
+    let mut voter = Voter::running(3);
+    for (era, applied, expected) in [(0, YEAR, YEAR), (0, 0, YEAR), (1, 0, 0), (0, YEAR, 0)] {
+        voter.stamper.observe(era, voter.reading(applied));
+        assert_eq!(voter.stamp(&[0, 0, 0]), expected, "{era} {applied}");
+    }
+}
+
+#[test]
+fn clocks_catch_up_with_a_small_lead() {
+    let mut voter = Voter::running(3);
+    assert_eq!(voter.times(&[-10, -10, -10]).lead_ns(), Some(10 * SECOND));
+    voter.steady_ns = 10_000 * SECOND;
+    assert_eq!(voter.times(&[-10, -10, -10]).lead_ns(), Some(0));
+}
+
+#[test]
+fn one_slow_clock_of_two_does_not_slow_the_time() {
+    let mut voter = Voter::running(2);
+    for _ in 0..30 {
+        voter.steady_ns += 86_400 * SECOND;
+        let times = voter.times(&[0, -YEAR]);
+        assert_eq!((voter.offset(times.stamp), times.is_outvoted), (0, false));
     }
 }

@@ -19,8 +19,24 @@ impl State {
         &self,
         change: &ClientChange,
     ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
-        let (mut next, now) = (Acme::clone(&self.acme), change.at);
-        next.sweep(now.secs());
+        let trusted = self.trusted_time(change.at);
+        match self.acme_after_sweep(change, trusted) {
+            // Expired accounts and orders give way at a limit, even during a hold.
+            Err(problem) if problem.kind == ProblemKind::RateLimited && trusted < change.at => {
+                self.acme_after_sweep(change, change.at)
+            }
+            result => result,
+        }
+    }
+
+    fn acme_after_sweep(
+        &self,
+        change: &ClientChange,
+        expired_by: Timestamp,
+    ) -> Result<(Acme, Arc<ExternalKey>, AcmeReply), Problem> {
+        let mut next = Acme::clone(&self.acme);
+        let now = change.at;
+        next.sweep(expired_by.secs());
         if let ClientStep::Register { external_key, key, contacts } = &change.step {
             let is_open =
                 |one: &&Arc<ExternalKey>| self.acme_key_status(one, now) == KeyStatus::Open;
@@ -43,7 +59,8 @@ impl State {
         let account = next.account(change.account).filter(|one| one.key.digest() == change.signer);
         let account = Account::clone(account.ok_or_else(no_account)?);
         let key = self.acme_key_of(&account, now)?;
-        Arc::make_mut(next.spent.entry(key.id).or_default()).spend(change.nonce)?;
+        Arc::make_mut(next.spent.entry(key.id).or_default())
+            .spend(change.nonce, self.time.hold.is_some())?;
         let reply = self.acme_step(&mut next, account, &change.step, now)?;
         Ok((next, key, reply))
     }

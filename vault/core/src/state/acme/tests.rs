@@ -118,7 +118,20 @@ fn keys_orders_and_idle_accounts_expire() {
     fixture.order(account).unwrap();
     assert_eq!(fixture.0.acme.orders_of(account).count(), 1);
     fixture.1 += IDLE_ACCOUNT_SECS;
+    fixture.0.run_until(fixture.1 * SECOND);
     assert_eq!(fixture.order(account), Err(ProblemKind::AccountDoesNotExist));
+}
+
+#[test]
+fn order_from_a_jump_expires_on_time() {
+    let (mut fixture, _, account) = with_account();
+    let right_secs = fixture.1;
+    fixture.1 += 400 * ORDER_SECS;
+    let order = fixture.order(account).unwrap();
+    let set_back = crate::cluster::hold::TimeChange::SetBack(Timestamp::from_secs(right_secs));
+    fixture.0.run(fixture.0.index + 1, at(fixture.1 * SECOND, set_back.into()));
+    let is_open = |age_secs| fixture.0.acme.order(account, order, right_secs + age_secs).is_ok();
+    assert_eq!([ORDER_SECS - 1, ORDER_SECS].map(is_open), [true, false]);
 }
 
 #[test]
@@ -197,8 +210,18 @@ fn one_account_cannot_fill_its_keys_certificate_records() {
 #[test]
 fn forgotten_nonces_stay_spent() {
     let mut spent = SpentNonces::<2>::default();
-    let mut spend = |at_nanos| spent.spend(Nonce { at_nanos, random: 0 }).is_ok();
+    let mut spend = |at_nanos| spent.spend(Nonce { at_nanos, random: 0 }, false).is_ok();
     // Nonces from a time when the clock was far ahead must not block later ones.
     assert_eq!([u64::MAX, u64::MAX - 1, 2, 1, 4, 3].map(&mut spend), [true; 6]);
     assert_eq!([1, 2, 3, 4].map(spend), [false; 4]);
+}
+
+#[test]
+fn hold_keeps_nonces_spent_across_a_jump() {
+    for is_on_hold in [false, true] {
+        let mut spent = SpentNonces::<4>::default();
+        let mut spend = |at_nanos| spent.spend(Nonce { at_nanos, random: 0 }, is_on_hold).is_ok();
+        assert!(spend(1) && spend(1 << 60));
+        assert_eq!(spend(1), !is_on_hold);
+    }
 }

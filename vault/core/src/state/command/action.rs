@@ -6,6 +6,7 @@ use super::{
 };
 use crate::acme::AcmeAction;
 use crate::catalog::registration::RegistrationAction;
+use crate::cluster::hold::TimeChange;
 use crate::cluster::join_token::NewToken;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
@@ -177,6 +178,7 @@ pub enum ClusterAction {
     /// is set.
     SetApiRoot(ApiRoot, bool),
     Webhook(WebhookChange),
+    Time(TimeChange),
 }
 
 impl Action {

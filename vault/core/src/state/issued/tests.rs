@@ -195,6 +195,7 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let expiry_secs = NOW_SECS + 90 * DAY_SECS;
     for (now_secs, count) in [(expiry_secs - 1, 2), (expiry_secs, 1)] {
         let mut late = state.clone();
+        late.run_until(Timestamp::from_secs(now_secs).nanos());
         late.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
         assert_eq!(serials(&late).len(), count, "expired certificates need no revocation");
     }
@@ -205,6 +206,10 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let taken = state.issued().revoked().find(|(serial, _)| *serial == manager).unwrap().1;
     assert_eq!(taken, Revoked { at_secs: NOW_SECS + 2, expiry_secs });
     let late = expiry_secs + REMOVED_KEPT_SECS;
+    let mut jumped = state.clone();
+    jumped.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
+    assert_eq!(serials(&jumped), both, "a hold keeps revocations");
+    state.run_until(Timestamp::from_secs(late).nanos());
     state.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
     assert!(serials(&state).is_empty());
 }
@@ -227,7 +232,7 @@ fn full_revocation_list_keeps_certificates_that_expire_last() {
         let serial = expiry_secs.to_be_bytes().to_vec();
         issued.insert_revoked(serial, Revoked { at_secs: 0, expiry_secs });
     }
-    issued.revoke(Timestamp::default(), &first().node, None);
+    issued.revoke(Timestamp::default(), Timestamp::default(), &first().node, None);
     let least = issued.revoked().next().map(|(_, revoked)| revoked.expiry_secs);
     assert_eq!((issued.revoked().count(), least), (REVOKED_KEPT, Some(3)));
 }

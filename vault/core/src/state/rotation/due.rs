@@ -60,9 +60,7 @@ impl State {
             RoundStep::Testing { version, .. } if pending != Some(version) => {
                 return Some(DueStep::Abandon);
             }
-            RoundStep::Idle
-                if now >= round.rotation.next_at && round.reason_to_stop().is_none() =>
-            {
+            RoundStep::Idle if round.is_due() && round.reason_to_stop().is_none() => {
                 return Some(DueStep::Begin);
             }
             RoundStep::Idle => round.job().map(|job| round.while_idle(job)),
@@ -76,6 +74,11 @@ impl State {
 }
 
 impl<'a> Round<'a> {
+    /// Returns whether the next round is due. A round destroys versions, so it waits for a hold.
+    fn is_due(&self) -> bool {
+        self.state.trusted_time(self.now) >= self.rotation.next_at
+    }
+
     /// Returns the schedule's job, or the reason that the schedule cannot run.
     fn job(&self) -> Result<Option<&'a Service>, Failure> {
         if let Some(reason) = self.reason_to_stop() {
@@ -101,7 +104,7 @@ impl<'a> Round<'a> {
                 units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
             format!("coffer secret update --rotate-every {}{unit} {name}", secs.div_ceil(size))
         };
-        if rotation.is_paused {
+        if rotation.paused_index.is_some() {
             return Some(format!(
                 "it is paused because the secret was restored. To resume: {}",
                 resume()

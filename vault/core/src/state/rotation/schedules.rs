@@ -82,7 +82,7 @@ impl State {
                 next_at: after(stamp.at, schedule.every_secs),
                 schedule,
                 author,
-                is_paused: false,
+                paused_index: None,
                 trusted_version: secret.current(),
                 canceled_run: None,
                 rounds: 0,
@@ -285,7 +285,7 @@ pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
 /// again if it still applies.
 fn resumed(rotation: Rotation) -> Rotation {
     let has_failed = rotation.failures > 0 || matches!(rotation.step, RoundStep::Halted { .. });
-    Rotation { is_paused: false, trouble: rotation.trouble.filter(|_| has_failed), ..rotation }
+    Rotation { paused_index: None, trouble: rotation.trouble.filter(|_| has_failed), ..rotation }
 }
 
 fn started(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> {

@@ -12,6 +12,7 @@ mod properties;
 mod requests;
 mod rotation;
 mod tenants;
+mod time;
 mod trash;
 
 use coffer_pki::public::KeyDigest as SessionKey;
@@ -140,7 +141,13 @@ impl World {
     }
 
     fn apply(&mut self, actor: Option<Actor>, action: Action) -> Result<(), Refusal> {
-        let command = Command { at: self.now, request: None, actor, action };
+        let command = Command {
+            at: self.now,
+            era: self.state.time_history().era,
+            request: None,
+            actor,
+            action,
+        };
         match self.state.run(self.state.index() + 1, command) {
             Outcome::Refused(refusal) => Err(refusal),
             _ => Ok(()),
@@ -539,7 +546,8 @@ fn events_flag_changes_made_by_root() {
     for (name, actor, expected) in
         [("a", Some(root), true), ("b", Some(actor("boss")), false), ("c", None, false)]
     {
-        let command = Command { at: state.clock(), request: None, actor, action: secret(name) };
+        let command =
+            Command { at: state.clock(), era: 0, request: None, actor, action: secret(name) };
         let events = state.apply(state.index() + 1, command).events;
         assert_eq!(events[0].is_by_root, expected, "{name}");
     }

@@ -202,6 +202,7 @@ fn removed_nodes_are_pruned_after_their_certificates_expire() {
     }
     state.run(61, at(secs(1), Action::Node(NodeAction::Remove(node_id(13), true))));
     let end = 2_000_000_000 + 7 * 24 * 3_600;
+    state.run_until(secs(end - 1));
     state.run(62, at(secs(end - 1), Action::Node(NodeAction::Remove(node_id(14), true))));
     assert!(state.was_removed(node_id(13)));
     state.run(63, at(secs(end), admit(20, Role::Worker)));
@@ -224,6 +225,7 @@ fn pruning_many_removed_nodes_is_fast() {
     let secs = |secs: u64| secs * 1_000_000_000;
     let end = 2_000_000_000 + REMOVED_KEPT_SECS;
     let mut remove_one = |index, n, now| {
+        state.run_until(secs(now));
         state.run(index, at(secs(now), admit(n, Role::Worker)));
         let start = Instant::now();
         let done =

@@ -114,7 +114,7 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     let run = |state: &mut State, index, at, action| {
-        state.run(index, Command { at, ..super::at(0, action) })
+        state.run(index, Command { at, era: 0, ..super::at(0, action) })
     };
     run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
     assert_eq!(woke(&state), 0, "an expired worker does not imply cluster downtime");
@@ -129,6 +129,6 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     let second = Node { certificate_expiry_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
     state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
-    state.run(9, Command { at: late(400), ..at(0, renew(4, 40, Role::Manager)) });
+    state.run(9, Command { at: late(400), era: 0, ..at(0, renew(4, 40, Role::Manager)) });
     assert_eq!(woke(&state), 0);
 }

@@ -229,6 +229,7 @@ fn token_limit_evicts_expired_tokens() {
     assert_eq!([0, 1, 2].map(|n| is_kept(&state, n)), [false, true, true]);
     state.run(5, at(13 * SECOND, Action::Cluster(ClusterAction::RevokeToken(token_id(2)))));
     let much_later = (TOKENS_KEPT_SECS + 13) * SECOND;
+    state.run_until(much_later);
     state.run(6, at(much_later, new(max + 1, Role::Worker, None, None)));
     assert_eq!(
         [1, 2, 3].map(|n| is_kept(&state, n)),

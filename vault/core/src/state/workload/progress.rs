@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::TaskCertificateState;
 use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
+use crate::service::task::TaskState;
 use crate::state::State;
 use crate::workload::limits::{
     DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS, TASK_PROGRESS_SECS, UNLOADED_WARN_SECS,
@@ -62,6 +63,8 @@ pub struct CertificateTroubles {
     pub failing: Vec<String>,
     /// The services whose programs were not notified, and whose old certificate expires or is revoked.
     pub unloaded: Vec<String>,
+    /// The services with an expired certificate on a node that is down, each with that node.
+    pub cut_off: BTreeSet<(String, String)>,
     /// The scope and first name of each overdue certificate that is held outside the cluster.
     pub overdue: Vec<(String, String)>,
     /// The time that the signing CA has left, if that is short.
@@ -235,12 +238,29 @@ impl State {
         CertificateTroubles {
             failing: services(&is_failing),
             unloaded: services(&is_unloaded),
+            cut_off: self.expired_on_lost_nodes(now_secs),
             overdue: self.overdue_outside(now_secs),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
             is_ca_known_to_former: self.is_known_to_former(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
                 && now_secs.saturating_sub(authority.changed_secs) > DISTRIBUTION_WARN_SECS,
         }
+    }
+
+    /// Finds the expired certificates of tasks that were replaced or given up because their node is
+    /// down. If the node is only cut off, they are still running.
+    fn expired_on_lost_nodes(&self, now_secs: u64) -> BTreeSet<(String, String)> {
+        let expired = self.workload.holdings.values().filter_map(|holding| {
+            let task = self.tasks.get(holding.report.task)?;
+            let may_run =
+                !task.status.state.has_ended() || task.status.state == TaskState::Orphaned;
+            // A record is dropped some time after its certificate has expired.
+            let record = self.workload.certificate(holding.report.serial?);
+            let has_expired = record.is_none_or(|record| record.expiry_secs < now_secs);
+            (may_run && has_expired && self.is_unreachable(task.node))
+                .then(|| (self.holder_name(task.service), self.node_name(task.node)))
+        });
+        expired.collect()
     }
 
     /// Returns the overdue certificates that Coffer does not renew itself. Most clients do not say

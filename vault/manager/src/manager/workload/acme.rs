@@ -13,7 +13,7 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::state::{AcmePlan, State};
 use coffer_core::workload::Holder;
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::acme::{Jws, Nonce, Problem};
 use coffer_pki::pem::encode_url;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ impl SeenNonces {
         if seen.len() > 2 * state.acme().accounts().len() {
             seen.retain(|id, _| state.acme().account(*id).is_some());
         }
-        seen.entry(account).or_default().spend(nonce)
+        seen.entry(account).or_default().spend(nonce, state.time_history().hold.is_some())
     }
 }
 
@@ -57,7 +57,7 @@ impl Manager {
             };
             let (id, secret) = self.seal_workload_key(&state, &bytes);
             let rights = self.rights(&state, context);
-            let key = Box::new(ExternalKey::new(id, spec, &rights, clock::now(), ttl_secs)?);
+            let key = Box::new(ExternalKey::new(id, spec, &rights, self.wall_time(), ttl_secs)?);
             let action = AcmeAction::CreateKey { key, secret, salt: new_id() };
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)
@@ -74,7 +74,7 @@ impl Manager {
             self.catch_up().await?;
         }
         let random = u64::from_le_bytes(entropy::random());
-        let nonce = Nonce { at_nanos: clock::now().nanos(), random };
+        let nonce = Nonce { at_nanos: self.wall_time().nanos(), random };
         Ok(self.consensus.with_state(|state| nonce.encode(state.acme().salt())))
     }
 
@@ -96,7 +96,7 @@ impl Manager {
         jws: &Jws,
         is_first: bool,
     ) -> Result<AcmeReply, CertError> {
-        let (state, now) = (self.read().await?.state, clock::now());
+        let (state, now) = (self.read().await?.state, self.wall_time());
         let sender = state.authenticate_acme(jws, url, now)?;
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
         if sender.account.is_some() && is_first {
@@ -160,7 +160,6 @@ impl Manager {
         change: ClientChange,
     ) -> Result<AcmeReply, CertError> {
         let (_, key, reply) = state.acme_after(&change)?;
-        self.require_agreed_clock()?;
         match change.step {
             // This was counted before signing.
             ClientStep::Finalize { .. } => {}

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use coffer_core::id::ObjectId;
 use coffer_core::state::State;
 use coffer_core::state::command::Action;
+use coffer_core::time::Timestamp;
 use coffer_core::workload::{Authority, Ca, CertAction, Phase, Replacement};
+use coffer_os::entropy;
 use coffer_os::simulation::blocking_or_never;
-use coffer_os::{clock, entropy};
 use coffer_pki::key::KeyDocument;
 use coffer_pki::workload::{
     CaPlan, Crl, Imported, KeyType, NewKey, Serial, Summary, create_root, import, request_ca,
 };
+use coffer_raft::Freshness;
 
 use super::{
     CertError, Manager, Refusal, RequestContext, authority_of, invalid, leaf_plan, retrying,
@@ -61,7 +63,6 @@ impl Manager {
         state: &State,
         change: &CaChange,
     ) -> Result<Option<CertAction>, CertError> {
-        self.require_agreed_clock()?;
         let current = state.workload().authority.as_deref();
         let (phase, version) = current.map_or((Phase::Stable, 0), |one| (one.phase, one.version));
         let refuse = |why: &str| Err(invalid(format!("{why}; see: coffer cert ca")).into());
@@ -127,7 +128,9 @@ impl Manager {
     /// Signs a new root with the current one, if that is still valid and the cluster has its key.
     fn cross_signed(&self, state: &State, root: Ca) -> Result<Ca, CertError> {
         let old = state.workload().authority.as_deref().map(Authority::root);
-        let Some(old) = old.filter(|old| can_sign(state, old)) else { return Ok(root) };
+        let Some(old) = old.filter(|old| can_sign(state, old, self.wall_time())) else {
+            return Ok(root);
+        };
         let cross =
             self.with_signer(state, old, |old| old.cross_sign(&self.ca_plan(), &root.certificate))?;
         Ok(Ca { cross, ..root })
@@ -141,8 +144,8 @@ impl Manager {
     ) -> Result<Replacement, CertError> {
         let check = |key: &[u8]| {
             let imported =
-                import(chain, key, clock::now().secs(), &entropy::source()).map_err(invalid)?;
-            require_renewable(state, &imported, key).map(|()| imported)
+                import(chain, key, self.wall_time().secs(), &entropy::source()).map_err(invalid)?;
+            require_renewable(state, &imported, key, self.wall_time().secs()).map(|()| imported)
         };
         let (imported, id, keys) = match (key, state.workload().requested_key) {
             (Some(key), _) => {
@@ -198,7 +201,7 @@ impl Manager {
     }
 
     fn ca_plan(&self) -> CaPlan<'_> {
-        let (now_secs, serial) = (clock::now().secs(), Serial::from_random(entropy::random()));
+        let (now_secs, serial) = (self.wall_time().secs(), Serial::from_random(entropy::random()));
         CaPlan { cluster: self.membership.cluster.as_str(), now_secs, serial }
     }
 
@@ -213,7 +216,8 @@ impl Manager {
     pub async fn workload_crls(&self) -> Result<Arc<Vec<(ObjectId, Crl)>>, CertError> {
         // The signing thread owns the lock, so a caller that disconnects cannot cause more work.
         let mut cached = Arc::clone(&self.signing.crls).lock_owned().await;
-        let (state, now) = (self.consensus.view().state, clock::now());
+        let state = self.read_as(Freshness::Own).await?.state;
+        let now = self.wall_time();
         let authority = authority_of(&state)?;
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
@@ -222,12 +226,14 @@ impl Manager {
         }
         let open =
             |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
-        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca)).map(open);
+        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca, now)).map(open);
         let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
         blocking_or_never(move || {
             let mut lists = Vec::new();
             for (id, path, key) in signers {
-                let revoked: Vec<_> = state.workload().records.revoked_by(id).collect();
+                let mut revoked: Vec<_> = state.workload().records.revoked_by(id).collect();
+                // The cluster's time may have been ahead, and some clients ignore a future date.
+                revoked.iter_mut().for_each(|entry| entry.at_secs = entry.at_secs.min(now.secs()));
                 // The time serves as the CRL number, because it also increases across a restore.
                 lists.push((
                     id,
@@ -242,8 +248,13 @@ impl Manager {
 
 /// Rejects a CA whose constraints exclude a certificate that a service uses. The rotation would
 /// otherwise reach a phase that cannot be canceled, and then fail to renew that certificate.
-fn require_renewable(state: &State, ca: &Imported, key: &[u8]) -> Result<(), CertError> {
-    let (now_secs, path) = (clock::now().secs(), [ca.chain.as_str(), &ca.root].concat());
+fn require_renewable(
+    state: &State,
+    ca: &Imported,
+    key: &[u8],
+    now_secs: u64,
+) -> Result<(), CertError> {
+    let path = [ca.chain.as_str(), &ca.root].concat();
     let any_key = NewKey::generate(KeyType::P256, &entropy::source())?.public;
     let mut in_use = state.workload().records.after(None).filter(|record| {
         record.request.holder.service().is_some()
@@ -262,8 +273,8 @@ fn require_renewable(state: &State, ca: &Imported, key: &[u8]) -> Result<(), Cer
     )).into())
 }
 
-fn can_sign(state: &State, ca: &Ca) -> bool {
-    state.workload().keys.contains_key(&ca.id) && ca.is_valid_at(clock::now().secs())
+fn can_sign(state: &State, ca: &Ca, now: Timestamp) -> bool {
+    state.workload().keys.contains_key(&ca.id) && ca.is_valid_at(now.secs())
 }
 
 fn describe(id: ObjectId, root: ObjectId, certificate: String) -> Result<Ca, CertError> {

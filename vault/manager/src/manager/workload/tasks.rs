@@ -8,7 +8,7 @@ use coffer_core::workload::{
     TaskCertificateRequest,
 };
 use coffer_memory::Guarded;
-use coffer_os::{clock, entropy};
+use coffer_os::entropy;
 use coffer_pki::workload::{Csr, KeyType, NewKey, Serial};
 use coffer_raft::Freshness;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -35,7 +35,12 @@ pub struct TaskCertificate {
 }
 
 impl TaskCertificate {
-    fn of(state: &State, record: &Record, leaf: Option<&str>) -> Result<Self, CertError> {
+    fn of(
+        state: &State,
+        record: &Record,
+        leaf: Option<&str>,
+        now_secs: u64,
+    ) -> Result<Self, CertError> {
         let authority = authority_of(state)?;
         let issuer = authority.ca(record.issuer).ok_or(Refusal::NumberTaken);
         Ok(Self {
@@ -46,7 +51,7 @@ impl TaskCertificate {
             key: None,
             roots: authority.bundle(),
             revision: state.index(),
-            renew_in_secs: record.renewal_window().start.saturating_sub(clock::now().secs()).max(1),
+            renew_in_secs: record.renewal_window().start.saturating_sub(now_secs).max(1),
             expires_at_secs: record.expiry_secs,
             error: None,
         })
@@ -68,7 +73,7 @@ impl Manager {
             other => return other,
         };
         let state = self.consensus.view().state;
-        let Some(plan) = state.plan_after_refusal(node, &request, clock::now().secs()) else {
+        let Some(plan) = state.plan_after_refusal(node, &request, self.wall_time().secs()) else {
             return Err(error);
         };
         Ok(TaskCertificate {
@@ -84,7 +89,7 @@ impl Manager {
         mut asked: TaskCertificateRequest,
     ) -> Result<TaskCertificate, CertError> {
         let plan = |state: &State, asked: &_| {
-            state.plan_task_certificate(node, asked, clock::now().secs())
+            state.plan_task_certificate(node, asked, self.wall_time().secs())
         };
         let (mut state, mut leaf) = (self.workload_view().await?.state, None);
         match plan(&state, &asked)? {
@@ -122,11 +127,14 @@ impl Manager {
         plan: TaskCertificatePlan,
         leaf: Option<&str>,
     ) -> Result<TaskCertificate, CertError> {
+        let now_secs = self.wall_time().secs();
         match plan {
-            TaskCertificatePlan::Keep(record) => TaskCertificate::of(state, &record, leaf),
+            TaskCertificatePlan::Keep(record) => {
+                TaskCertificate::of(state, &record, leaf, now_secs)
+            }
             TaskCertificatePlan::Share(record, shared) => Ok(TaskCertificate {
                 key: Some(self.open_shared_key(state, shared.key)?),
-                ..TaskCertificate::of(state, &record, Some(&shared.leaf))?
+                ..TaskCertificate::of(state, &record, Some(&shared.leaf), now_secs)?
             }),
             TaskCertificatePlan::Sign(_) | TaskCertificatePlan::Generate(..) => {
                 Err(Refusal::NumberTaken.into())

@@ -8,7 +8,6 @@ use coffer_core::cluster::Cluster;
 use coffer_core::keys::seal::{self, SealContext, Sealed};
 use coffer_core::secret::Class;
 use coffer_core::state::State;
-use coffer_os::clock;
 use coffer_raft::{CodecError, IncompleteError, View, ViewReader};
 use coffer_storage::keyring::{Keyring, KeyringError};
 use tokio::time::sleep;
@@ -85,7 +84,7 @@ pub async fn save(
             let header = Header {
                 node: manager.node_id(),
                 recovery_epoch: manager.membership().recovery_epoch,
-                taken_at: clock::now(),
+                taken_at: manager.wall_time(),
                 ..header_of(cluster, &view.state)
             };
             return Ok((header, view, ring));

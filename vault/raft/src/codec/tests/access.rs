@@ -68,7 +68,8 @@ fn access_commands_round_trip_and_match_golden_bytes() {
     for (name, action) in steps() {
         let key = Some(SessionKey::from_bytes([5; 32]));
         let actor = Some(Actor { caller: Some(Caller::Remote), key, ..Actor::CLUSTER });
-        let command = Command { at: Timestamp::from_nanos(9), request: None, actor, action };
+        let command =
+            Command { at: Timestamp::from_nanos(9), era: 0, request: None, actor, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
@@ -87,7 +88,13 @@ fn policy_is_restored_from_snapshot() {
     {
         state.apply(
             index,
-            Command { at: Timestamp::from_nanos(index), request: None, actor: None, action },
+            Command {
+                at: Timestamp::from_nanos(index),
+                era: 0,
+                request: None,
+                actor: None,
+                action,
+            },
         );
         let mut restoring = StateBuilder::default();
         records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
@@ -121,7 +128,8 @@ fn access_requests_and_batches_round_trip() {
         ("access-apply", PolicyChange::Apply(batch)),
     ] {
         let action = Action::Access(step);
-        let command = Command { at: Timestamp::from_nanos(9), request: None, actor: None, action };
+        let command =
+            Command { at: Timestamp::from_nanos(9), era: 0, request: None, actor: None, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");

@@ -115,7 +115,7 @@ fn pending_actions_and_active_key_are_restored() {
     ];
     for (index, action) in (50..).zip(actions) {
         let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, request: None, actor: None, action });
+        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
     }
     let pending = PendingActions {
         key_after_loss: Some(53),

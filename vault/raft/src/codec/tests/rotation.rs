@@ -46,7 +46,7 @@ fn every_step_of_a_round_is_restored() {
         let rotation = Rotation {
             schedule: schedule(),
             author: SubjectName::parse("dev").ok(),
-            is_paused: true,
+            paused_index: Some(1),
             trusted_version: 2,
             canceled_run: Some(5),
             rounds: 4,

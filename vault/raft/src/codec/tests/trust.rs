@@ -118,7 +118,8 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
     let (mut policy, at) = (Policy::empty(), Timestamp::from_nanos(9));
     for (count, (name, step)) in (1..).zip(steps()) {
         policy = policy.after(&step, at).unwrap();
-        let command = Command { at, request: None, actor: None, action: Action::Access(step) };
+        let command =
+            Command { at, era: 0, request: None, actor: None, action: Action::Access(step) };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");

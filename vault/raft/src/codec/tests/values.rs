@@ -67,7 +67,7 @@ fn driver_is_kept_until_its_secret_is_removed() {
     let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     let apply = |state: &mut State, index, action| {
         let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, request: None, actor: None, action });
+        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
     };
     apply(&mut state, 1, created);
     apply(&mut state, 2, create_by_driver());
@@ -111,7 +111,7 @@ fn template_flag_and_running_canary_are_restored() {
     let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in (1..).zip([created, create(), rotate()]) {
         let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, request: None, actor: None, action });
+        state.apply(index, Command { at, era: 0, request: None, actor: None, action });
     }
     let is_it = |record: &stored::snapshot_record::Record| matches!(record, stored::snapshot_record::Record::Value(value) if value.is_template);
     let record = records_of(&state).find(is_it).unwrap();

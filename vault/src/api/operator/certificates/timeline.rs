@@ -5,7 +5,6 @@ use coffer_core::health::timeline::{KINDS, Timeline, TimelineEntry};
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::state::State;
 use coffer_manager::Manager;
-use coffer_os::clock;
 use coffer_proto::v1;
 use tonic::Status;
 
@@ -23,7 +22,7 @@ pub(super) fn page(
         return Err(Status::invalid_argument(text));
     }
     let stored = manager.meters().stored_certificates.named(state);
-    let mut timeline = Timeline::of(state, rights, &stored, clock::now().secs());
+    let mut timeline = Timeline::of(state, rights, &stored, manager.wall_time().secs());
     if request.show.is_empty() {
         timeline.fold();
     }

@@ -283,12 +283,18 @@ fn full_quota_affects_only_its_owner_until_expiry() {
     }
     assert!(records.require_room(&record).unwrap_err().text.starts_with("user dev has too many"));
     let mut swept = records.clone();
-    swept.sweep(WEEK + 1);
+    swept.sweep(WEEK + 1, true);
     swept.require_room(&record).unwrap();
     record.request.owner = "user ci".into();
     records.require_room(&record).unwrap();
-    while records.needs_sweep(6 * WEEK) {
-        records.sweep(6 * WEEK);
+    let mut held = records.clone();
+    while held.needs_sweep(6 * WEEK, true) {
+        held.sweep(6 * WEEK, true);
+    }
+    held.unarchive(0);
+    assert_eq!(held, records, "a sweep during a hold can be undone");
+    while records.needs_sweep(6 * WEEK, false) {
+        records.sweep(6 * WEEK, false);
     }
     assert_eq!(records, Records::default());
 }

@@ -63,14 +63,14 @@ fn job(session: &str) -> Action {
 }
 
 /// Adds a token that is restricted to the network 10.0.0.0/8.
-fn token(name: &str, secret: &str, until_ns: u64) -> Action {
+pub(super) fn token(name: &str, secret: &str, until_ns: u64) -> Action {
     let (digest, from) =
         (AccessDigest(bytes_of(secret)), vec![Network::parse("10.0.0.0/8").unwrap()]);
     let token = AccessToken { digest, until: Timestamp::from_nanos(until_ns), from, used_at: None };
     change(name, |change| change.add_token = Some(token))
 }
 
-fn token_login(session: &str, secret: &str, from: &str) -> Action {
+pub(super) fn token_login(session: &str, secret: &str, from: &str) -> Action {
     let (session, token) = (key_of(session), AccessDigest(bytes_of(secret)));
     Action::Access(PolicyChange::TokenLogin {
         session,

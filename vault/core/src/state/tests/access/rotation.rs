@@ -1,8 +1,10 @@
 //! Tests of the steps of scheduled rotations, and of the rights that schedules need.
 
 use super::*;
+use crate::cluster::hold::TimeChange;
 use crate::keys::seal::Plaintext;
 use crate::name::ServiceName;
+use crate::schedule::plan;
 use crate::secret::canary::{Decision, Failure};
 use crate::secret::rotation::{
     Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX, Schedule,
@@ -103,6 +105,8 @@ fn missed_rounds_run_once_and_destroy_older_versions() {
     assert_eq!(world.db().current(), 1);
     assert_eq!(world.run_job(0), ["completed: v2 is current"]);
     world.now = world.later(9 * DAY);
+    assert_eq!(world.take_steps(), [""; 0], "an outage this long starts a hold");
+    world.root([TimeChange::EndHold.into()]);
     assert_eq!(world.take_steps(), ["started", "created v3 and destroyed v1", "runs job shop-job"]);
     assert_eq!(world.run_job(0), ["completed: v3 is current"]);
     assert_eq!((world.rotation().rounds, world.rotation().next_at), (2, world.later(DAY)));
@@ -264,6 +268,39 @@ fn restored_round_is_paused_and_tested_again() {
     world.root([ask(RotationChange::Start)]);
     assert_eq!(world.take_steps(), ["runs job shop-job"]);
     assert!(matches!(world.rotation().step, RoundStep::Testing { version: 2, .. }));
+}
+
+#[test]
+fn restored_job_does_not_run_while_paused() {
+    let mut world = due(daily("shop-job"));
+    world.take_steps();
+    let node = Node::clone(world.state.nodes().next().unwrap());
+    let starts_job = |world: &World| {
+        let changes = plan(&world.state, world.now, &mut || id_of("task").into()).changes;
+        let job = id_of("shop-job").into();
+        changes
+            .iter()
+            .any(|change| matches!(change, TaskChange::Create(task) if task.service == job))
+    };
+    assert!(starts_job(&world));
+    world.state = world.state.alone(node);
+    assert!(!starts_job(&world));
+    world.root([ask(RotationChange::Start)]);
+    world.take_steps();
+    assert!(starts_job(&world));
+}
+
+#[test]
+fn setting_the_time_back_repairs_a_schedule() {
+    let mut world = due(daily("shop-job"));
+    let right_time = world.now;
+    world.now = world.later(400 * DAY);
+    world.root([ask(RotationChange::Start)]);
+    world.take_steps();
+    world.run_job(0);
+    world.set_back(right_time);
+    assert_eq!(world.rotation().next_at, world.later(DAY));
+    assert_eq!(world.rotation().last_at, Some(world.now));
 }
 
 #[test]

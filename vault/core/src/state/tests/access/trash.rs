@@ -13,7 +13,7 @@ fn remove(name: &str) -> Action {
     Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))
 }
 
-fn trash(step: TrashStep, names: &[&str]) -> Action {
+pub(super) fn trash(step: TrashStep, names: &[&str]) -> Action {
     let ids = names.iter().map(|name| id_of(name)).collect();
     Action::Secret(SecretAction::Trash(TrashChange { ids, seen: u64::MAX, step }))
 }
@@ -26,7 +26,7 @@ fn copy(from: &str, to: &str) -> Action {
     Action::Secret(SecretAction::Copy((id_of(from), 1), Box::new(new_secret(9, to))))
 }
 
-fn with_deleted(names: &[&str]) -> World {
+pub(super) fn with_deleted(names: &[&str]) -> World {
     let mut world = shop();
     world.root(names.iter().flat_map(|name| [secret(name), remove(name)]));
     world
@@ -108,6 +108,7 @@ fn driver_survives_undeletion_and_prevents_a_rename() {
 fn deleted_secret_expires_after_seven_days() {
     let mut world = with_deleted(&["a"]);
     world.now = world.later(7 * 86_400 - 1);
+    world.state.run_until(world.now.nanos());
     assert_eq!(world.state.expired_secrets(world.now), []);
     assert_eq!(world.apply(None, trash(TrashStep::Expire, &["a"])), Err(Refusal::OutOfSequence));
     world.now = world.later(1);

@@ -1,0 +1,111 @@
+//! `coffer swarm time`: shows the cluster's time, sets it back, or ends a hold.
+
+use std::io::{self, IsTerminal};
+
+use coffer_core::time::{Timestamp, approximate};
+use coffer_proto::v1::TimeResponse;
+use coffer_proto::v1::time_request::Change;
+use serde_json::json;
+
+use super::versioned::confirm::is_confirmed;
+use crate::args::TimeArgs;
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::out;
+
+/// An error from setting the time back.
+#[derive(Debug, thiserror::Error)]
+enum SetBackError {
+    #[error("setting the time back needs confirmation: run this in a terminal, or pass --yes")]
+    ConfirmationRequired,
+    #[error("canceled: the cluster's time was not changed")]
+    Canceled,
+}
+
+pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let mut time = client.time(None).await?;
+    if args.set_back && time.is_ahead {
+        out::progress(format_args!("{}\n{}", summary(&time), revived(&time)))?;
+        if !args.yes {
+            if !io::stdin().is_terminal() {
+                return Err(SetBackError::ConfirmationRequired.into());
+            }
+            let question = format!("Set the cluster's time back to {}?", date(time.clocks));
+            if !is_confirmed(host, &question) {
+                return Err(SetBackError::Canceled.into());
+            }
+        }
+        time = client.time(Some(Change::SetBack(time.clocks))).await?;
+        return Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?);
+    }
+    if args.set_back {
+        return Ok(out::line("The cluster's time is not ahead of the managers' clocks.")?);
+    }
+    if args.end_hold && time.hold_since.is_none() {
+        return Ok(out::line("There is no hold.")?);
+    }
+    if args.end_hold {
+        client.time(Some(Change::EndHold(true))).await?;
+        return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
+    }
+    if args.format.is_json() {
+        return Ok(out::line(document(&time))?);
+    }
+    out::line(summary(&time))?;
+    if time.is_ahead {
+        out::line(format_args!("\n{}", revived(&time)))?;
+    }
+    Ok(())
+}
+
+fn summary(time: &TimeResponse) -> String {
+    let lead = if time.is_ahead {
+        format!(
+            ", {} ahead of the clocks",
+            approximate(time.now.abs_diff(time.clocks) / 1_000_000_000)
+        )
+    } else {
+        String::new()
+    };
+    let hold = match time.hold_since {
+        None => "none".to_owned(),
+        Some(since) if time.is_ahead => format!("since {}, until the time is right", date(since)),
+        Some(since) => {
+            format!("since {}, for another {}", date(since), approximate(time.hold_left_secs))
+        }
+    };
+    format!("Cluster  {}{lead}\nClocks   {}\nHold     {hold}", date(time.now), date(time.clocks))
+}
+
+fn revived(time: &TimeResponse) -> String {
+    if time.revived_count == 0 {
+        return "No expired credential will work again if the time is set back.".to_owned();
+    }
+    let mut lines = vec!["These will work again if the time is set back:".to_owned()];
+    lines.extend(time.revived.iter().map(|credential| {
+        let description = out::printable(&credential.description);
+        format!("  {description}, until {}", date(credential.expires_at))
+    }));
+    let listed = u64::try_from(time.revived.len()).unwrap_or(u64::MAX);
+    if time.revived_count > listed {
+        lines.push(format!("  and {} more", time.revived_count - listed));
+    }
+    lines.join("\n")
+}
+
+fn document(time: &TimeResponse) -> serde_json::Value {
+    let revived = time.revived.iter().map(|credential| {
+        json!({ "Description": credential.description, "ExpiresAt": date(credential.expires_at) })
+    });
+    json!({
+        "ClusterTime": date(time.now), "Clocks": date(time.clocks), "IsAhead": time.is_ahead,
+        "HoldSince": time.hold_since.map(date), "HoldLeftSecs": time.hold_left_secs,
+        "Revived": revived.collect::<Vec<_>>(), "RevivedCount": time.revived_count,
+    })
+}
+
+fn date(nanos: i64) -> String {
+    Timestamp::from_nanos(nanos.unsigned_abs()).to_second()
+}

@@ -1,0 +1,180 @@
+//! Tests managers whose data differs from the others', or that cannot receive it.
+
+use std::fs;
+
+use coffer_tests::Node;
+use coffer_tests::cluster::{
+    has_session, id, leader, listed, nodes, status, voters, wait_for_write,
+};
+use coffer_tests::wait::wait_until;
+use coffer_tests::warnings::Warning;
+use rustix::process::Signal;
+
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use crate::backup::{IDENTITY, RECIPIENT};
+use crate::cluster::offline::write_past;
+
+fn has_secret(node: &Node, name: &str) -> bool {
+    node.coffer(&["secret", "inspect", name]).code == Some(0)
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_stops_when_a_restored_disk_loses_its_writes() {
+    const STOPPED: &str = "has stopped serving";
+    let nodes = nodes::<3>();
+    let all = form(&nodes, &[]);
+    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    let witness_id = id(witness.node);
+    let constraint = format!("node.id=={witness_id}");
+    let service =
+        ["service", "create", "--name", "app", "--constraint", &constraint, "--", "sleep", "1000"];
+    witness.node.coffer(&service).succeeded();
+    witness.node.coffer(&["cert", "roots"]).succeeded();
+    nodes.iter().for_each(wait_for_write);
+    restored.kill();
+    let copy = restored.node.copy_disk();
+    absent.kill();
+    restored.restart(&[]);
+    wait_for_write(witness.node);
+    witness.node.secret("lost", b"value");
+    // The witness is paused, so that its task keeps running.
+    witness.signal(Signal::STOP);
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    // Hold several elections, so that the new leader's term is higher than the witness's.
+    for _ in 0..3 {
+        [restored, absent].iter().for_each(|manager| manager.restart(&[]));
+        wait_for_write(restored.node);
+        [restored, absent].iter().for_each(|manager| manager.kill());
+    }
+    [restored, absent].iter().for_each(|manager| manager.restart(&[]));
+    wait_for_write(restored.node);
+    let processes = witness.daemon.borrow().as_ref().unwrap().family();
+    witness.signal(Signal::CONT);
+
+    wait_for_warning(STOPPED, &[witness, restored, absent]);
+    assert_eq!(witness.daemon.borrow().as_ref().unwrap().family(), processes);
+    for restarts in [false, true] {
+        if restarts {
+            witness.kill();
+            witness.restart(&[]);
+        }
+        for args in [
+            &["secret", "ls"][..],
+            &["secret", "ls", "--stale"],
+            &["swarm", "rotate-keys"],
+            &["cert", "roots", "--crl"],
+        ] {
+            witness.node.coffer(args).refused_by_daemon("this manager has stopped serving");
+        }
+    }
+    // The witness neither votes nor acknowledges, so the third manager alone has no majority.
+    restored.kill();
+    wait_until("there is no leader", || absent.reports(Warning::of("changes fail")));
+    restored.restart(&[]);
+    wait_for_write(absent.node);
+
+    // Follow the warning's advice.
+    let backup = witness.node.scratch().path("backup").display().to_string();
+    let key = witness.node.scratch().file("key", IDENTITY.as_bytes()).display().to_string();
+    witness.node.coffer(&["backup", "save", "--stale", "-r", RECIPIENT, &backup]).succeeded();
+    assert!(!has_secret(absent.node, "lost"));
+    absent.node.coffer(&["backup", "restore", "-i", &key, "--only", "lost", &backup]).succeeded();
+    absent.node.coffer(&["node", "demote", &witness_id]).succeeded();
+    wait_until("the witness is a worker", || has_session(witness.node));
+    absent.node.coffer(&["node", "promote", &witness_id]).succeeded();
+    wait_until_cleared(STOPPED, &[witness, restored, absent]);
+    assert!(has_secret(witness.node, "lost"));
+}
+
+/// Only debug builds have the planted bug that makes one manager's state differ.
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_with_different_data_is_reported_and_keeps_serving() {
+    let [first, second, faulty] = nodes::<3>();
+    let bug = vec![("COFFER_PLANTED".to_owned(), "apply-differs-by-node".to_owned())];
+    let nodes = [first, second, faulty.with_environment(bug)];
+    let all = form(&nodes, &[]);
+    wait_for_warning("the data of manager {name} differs", &[&all[0], &all[1], &all[2]]);
+    wait_for_write(&nodes[2]);
+    all[0].kill();
+    wait_for_warning("and no majority agrees", &[&all[1], &all[2]]);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_restored_to_an_old_key_is_told_to_rejoin() {
+    let nodes = nodes::<3>();
+    let all = form(&nodes, &[]);
+    let restored = &all[2];
+    let restored_id = id(restored.node);
+    restored.kill();
+    let copy = restored.node.copy_disk();
+    restored.restart(&[]);
+    wait_for_write(restored.node);
+    nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    wait_for_warning("this manager has to rejoin", &[restored]);
+    assert!(!restored.node.coffer(&["status"]).stdout.contains("force-new-cluster"));
+    assert!(!all[0].reports(Warning::of("this manager has to rejoin")));
+
+    nodes[0].coffer(&["node", "demote", &restored_id]).succeeded();
+    wait_until("the node is down", || listed(&nodes[0], &restored_id) == "Down");
+    nodes[0].coffer(&["node", "rm", &restored_id]).succeeded();
+    restored.node.coffer(&["swarm", "leave", "--force"]).succeeded();
+    let token = coffer_tests::cluster::token(&nodes[0], "manager");
+    coffer_tests::cluster::join(restored.node, &nodes[0], &token).assert_ok();
+    assert_eq!(voters(&nodes[0]), 3);
+}
+
+/// Stops a follower until it needs a snapshot. Returns the positions of the leader and of it.
+fn leave_follower_behind(all: &[WatchedNode<'_>]) -> [usize; 2] {
+    let leading = leader(&[all[0].node, all[1].node, all[2].node]);
+    let behind = (leading + 1) % 3;
+    all[behind].kill();
+    let running = [all[leading].node, all[(leading + 2) % 3].node];
+    write_past(&running, status(running[0]).unwrap()["AppliedIndex"].as_u64().unwrap());
+    [leading, behind]
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn leader_replaces_its_damaged_snapshot() {
+    let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
+    let all = form(&nodes, &[]);
+    let [leading, behind] = leave_follower_behind(&all);
+    for file in fs::read_dir(nodes[leading].state_dir().join("cluster/snapshots")).unwrap() {
+        let path = file.unwrap().path();
+        let Ok(mut bytes) = fs::read(&path) else { continue };
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+    all[behind].restart(&[]);
+    wait_until("the follower has caught up", || has_secret(&nodes[behind], "big-0"));
+    let log = all[leading].daemon.borrow().as_ref().unwrap().log();
+    assert!(log.contains("cannot send this manager's snapshot; writing a new one"), "{log}");
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn voter_that_cannot_store_a_snapshot_is_reported() {
+    const STUCK: &str = "responds, but is not catching up";
+    let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
+    let all = form(&nodes, &[]);
+    let [leading, behind] = leave_follower_behind(&all);
+    let others = [&all[leading], &all[(leading + 2) % 3]];
+    others.iter().for_each(|manager| manager.signal(Signal::STOP));
+    all[behind].restart(&[]);
+    fs::remove_dir_all(nodes[behind].state_dir().join("cluster/snapshots")).unwrap();
+    others.iter().for_each(|manager| manager.signal(Signal::CONT));
+    wait_for_warning(STUCK, &others);
+    all[behind].kill();
+    all[behind].restart(&[]);
+    wait_until("the follower has caught up", || has_secret(&nodes[behind], "big-0"));
+    wait_until_cleared(STUCK, &others);
+}

@@ -1,0 +1,237 @@
+//! Tests wrong clocks: on one manager, on all of them, and after a long outage.
+
+use std::fs;
+
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
+use coffer_pki::validity::Validity;
+use coffer_tests::cluster::{add_worker, has_session, leader, wait_for_write};
+use coffer_tests::wait::{wait_for, wait_until};
+use coffer_tests::{Node, faketime};
+use serde_json::Value;
+
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use crate::backup::{IDENTITY, RECIPIENT};
+
+const DAY: i64 = 86_400;
+const JUMP: i64 = 400 * DAY;
+const AHEAD: &str = "the cluster's time is";
+const HOLD: &str = "are on hold";
+
+#[track_caller]
+fn run(node: &Node, line: &str) -> String {
+    let run = node.coffer(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(run.code, Some(0), "{line}: {run:?}");
+    run.stdout
+}
+
+/// Returns how many whole days a date is ahead of the real time.
+fn days_ahead(date: Timestamp) -> i64 {
+    (date.signed_since(clock::now()) / 1_000_000_000 + DAY / 2).div_euclid(DAY)
+}
+
+/// Returns how many days the cluster's time is ahead of the real time, if the manager can tell.
+fn cluster_days_ahead(node: &Node) -> Option<i64> {
+    let output = node.coffer(&["swarm", "time", "--format", "json"]).stdout;
+    let time: Value = serde_json::from_str(&output).ok()?;
+    Timestamp::parse(time["ClusterTime"].as_str()?).map(days_ahead)
+}
+
+fn is_valid_now(certificate: &[u8]) -> bool {
+    Validity::of_first(certificate).is_some_and(|validity| {
+        (validity.not_before_secs..validity.not_after_secs).contains(&clock::now().secs())
+    })
+}
+
+/// Creates things that a jump in time would destroy.
+fn create_perishables(node: &Node) {
+    node.secret("removed", b"value");
+    run(node, "secret rm removed");
+    run(node, "secret create db --generate --rotate-every 30d");
+    run(node, "swarm join-token create --role worker --ttl 2160h");
+    run(node, "access token create app -q --role reader --names db --addr 127.0.0.1:1");
+}
+
+#[track_caller]
+fn assert_nothing_deleted(node: &Node) {
+    assert!(run(node, "secret ls --deleted").contains("removed"));
+    assert_eq!(run(node, "secret versions db").lines().count(), 2, "no round has run");
+    let audit = run(node, "audit tail -n 1000 --node self");
+    assert!(audit.contains("removed") && !audit.contains("dropped"), "{audit}");
+}
+
+#[track_caller]
+fn assert_nothing_expired(node: &Node) {
+    assert!(!run(node, "access token ls").contains("expired"));
+    assert!(run(node, "swarm join-token ls").contains("good"));
+}
+
+fn wait_until_healthy(node: &Node) {
+    wait_until("the node is healthy", || node.coffer(&["status"]).stdout.contains("Healthy."));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn leader_with_a_wrong_clock_hands_over_without_damage() {
+    let nodes = faketime::nodes::<3>();
+    let all = form(&nodes, &[]);
+    let first_leader = leader(&nodes.each_ref());
+    let wrong = &nodes[first_leader];
+    create_perishables(wrong);
+    faketime::step(wrong, JUMP);
+    wait_until("another manager leads", || leader(&nodes.each_ref()) != first_leader);
+    let dir = wrong.scratch().path("tls");
+    for restarts in [false, true] {
+        if restarts {
+            all[first_leader].kill();
+            all[first_leader].restart(&[]);
+        }
+        wait_for_write(wrong);
+        assert_eq!(wait_for("the time", || cluster_days_ahead(wrong)), 0);
+        run(wrong, &format!("cert issue --force -o {} web", dir.display()));
+        assert!(is_valid_now(&fs::read(dir.join("cert.pem")).unwrap()));
+        assert_nothing_expired(wrong);
+    }
+
+    faketime::step(wrong, 0);
+    for node in &nodes {
+        wait_until_healthy(node);
+        assert_nothing_deleted(node);
+        assert_nothing_expired(node);
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn minority_of_wrong_clocks_cannot_move_the_time() {
+    let nodes = faketime::nodes::<5>();
+    let mut all = form(&nodes[..2], &[]);
+    create_perishables(&nodes[0]);
+    for wrong_count in [1, 2] {
+        // First one of two managers starts with a wrong clock, and then two of five.
+        all.iter().for_each(WatchedNode::kill);
+        nodes[..wrong_count].iter().for_each(|node| faketime::step(node, JUMP));
+        all.iter().rev().for_each(|manager| manager.restart(&[]));
+        for node in &nodes[..all.len()] {
+            wait_for_write(node);
+            assert_eq!(wait_for("the time", || cluster_days_ahead(node)), 0);
+            assert_nothing_expired(node);
+        }
+        for node in &nodes[all.len()..] {
+            // This also shows that the manager with the wrong clock can admit nodes.
+            all.push(WatchedNode::start(node, &[]));
+            let token = coffer_tests::cluster::token(&nodes[0], "manager");
+            coffer_tests::cluster::join(node, &nodes[0], &token).assert_ok();
+        }
+    }
+    assert_nothing_deleted(&nodes[0]);
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn jump_of_all_clocks_is_undone_by_setting_time_back() {
+    let nodes = faketime::nodes::<4>();
+    let all = form(&nodes[..3], &[]);
+    let watched = [&all[0], &all[1], &all[2]];
+    let worker = WatchedNode::start(&nodes[3], &[]);
+    let node = &nodes[0];
+    add_worker(worker.node, node);
+    create_perishables(node);
+    let script =
+        "while :; do grep -v ^- /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
+    let service = "service create --name api --cert tls --constraint node.role==manager -- sh -c";
+    node.coffer(&service.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
+    let task_has_valid_certificate = || {
+        let digits = node.coffer(&["service", "logs", "--raw", "--tail", "1", "api"]).stdout;
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{digits}-----END CERTIFICATE-----\n");
+        digits.lines().count().eq(&1).then(|| is_valid_now(pem.as_bytes()))
+    };
+    wait_until("the task has a certificate", || task_has_valid_certificate() == Some(true));
+
+    nodes.iter().for_each(|node| faketime::step(node, JUMP));
+    wait_for_warning(HOLD, &watched);
+    assert!(run(node, "swarm join-token ls").contains("expired"));
+    wait_until("the task has a future certificate", || task_has_valid_certificate() == Some(false));
+    // A restart makes this manager renew its certificate with the wrong date.
+    all[1].kill();
+    all[1].restart(&[]);
+    wait_until("the manager has renewed", || {
+        fs::read_to_string(nodes[1].scratch().path("cofferd.err"))
+            .unwrap()
+            .contains("has a new certificate")
+    });
+    wait_for_write(node);
+    run(node, "swarm join-token create --role manager --ttl 1h");
+    nodes[..3].iter().for_each(assert_nothing_deleted);
+
+    nodes.iter().for_each(|node| faketime::step(node, 0));
+    wait_for_warning(AHEAD, &watched);
+    wait_until("the task has a valid certificate", || task_has_valid_certificate() == Some(true));
+    node.coffer(&["swarm", "time", "--end-hold"]).refused_by_daemon("the hold cannot end");
+    let follower = &nodes[(leader(&[&nodes[0], &nodes[1], &nodes[2]]) + 1) % 3];
+    let unconfirmed = follower.coffer(&["swarm", "time", "--set-back"]);
+    assert!(
+        unconfirmed.code == Some(1) && unconfirmed.stdout.contains("of app"),
+        "{unconfirmed:?}"
+    );
+    run(follower, "swarm time --set-back --yes");
+    wait_until_cleared(HOLD, &watched);
+    for node in &nodes[..3] {
+        wait_until_healthy(node);
+        assert_eq!(cluster_days_ahead(node), Some(0));
+        assert_nothing_deleted(node);
+        assert_nothing_expired(node);
+        let expiry = coffer_tests::cluster::status(node).unwrap()["CertificateExpiry"].as_u64();
+        assert_eq!(days_ahead(Timestamp::from_secs(expiry.unwrap())), 90);
+    }
+    worker.kill();
+    worker.restart(&[]);
+    wait_until("the worker has a session", || has_session(worker.node));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn wrong_time_in_a_backup_can_be_set_back() {
+    let [old, new] = &faketime::nodes::<2>();
+    let daemon = old.start_cluster();
+    create_perishables(old);
+    daemon.stop();
+    faketime::step(old, JUMP);
+    let daemon = old.start();
+    wait_for_write(old);
+    let backup = old.scratch().path("backup");
+    run(old, &format!("backup save -r {RECIPIENT} {}", backup.display()));
+    daemon.stop();
+
+    let restored = WatchedNode::start(new, &[]);
+    let key = new.scratch().file("key", IDENTITY.as_bytes());
+    run(new, &format!("backup restore -i {} {}", key.display(), backup.display()));
+    wait_for_warning(AHEAD, &[&restored]);
+    run(new, "swarm time --set-back --yes");
+    restored.kill();
+    restored.restart(&[]);
+    assert_eq!(cluster_days_ahead(new), Some(0));
+    assert!(run(new, "secret ls --deleted").contains("removed"));
+    assert!(!run(new, "access token ls").contains("expired"));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn outage_deletes_nothing_until_the_hold_ends() {
+    let [node] = &faketime::nodes::<1>();
+    let manager = WatchedNode::start(node, &[]);
+    run(node, "swarm init");
+    create_perishables(node);
+    for _ in 0..2 {
+        manager.kill();
+        faketime::step(node, JUMP);
+        manager.restart(&[]);
+        assert!(run(node, "swarm join-token ls").contains("expired"));
+        wait_for_warning(HOLD, &[&manager]);
+        assert_nothing_deleted(node);
+    }
+    run(node, "swarm time --end-hold");
+    wait_until_cleared(HOLD, &[&manager]);
+    wait_until("the trash is purged", || !run(node, "secret ls --deleted").contains("removed"));
+    wait_until("a round has run", || run(node, "secret versions db").lines().count() > 2);
+}

@@ -1,0 +1,144 @@
+//! What the cluster remembers about jumps in its time.
+//!
+//! All clocks can be wrong together, so a long jump cannot be told from a long outage. After either,
+//! expired credentials are refused, but a hold keeps anything from being deleted because of its age.
+//! If the jump was a mistake, root sets the time back, and nothing is lost.
+
+use imbl::OrdSet;
+
+use crate::access::FOREVER;
+use crate::limits::{CLOCK_WRONG_NS, COMPARE_INTERVAL_NS, HOLD_NS, HOLD_TICK_NS};
+use crate::time::Timestamp;
+
+/// The number of gaps to remember. Forgetting one can only make credentials expire early.
+const GAPS_KEPT: usize = 8;
+
+/// A change to the cluster's time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeChange {
+    /// Records that the cluster is running, and how far its time is ahead of the median clock.
+    Tick {
+        lead_ns: u64,
+        /// Whether each manager computes a digest of its state as of this entry.
+        compares_states: bool,
+    },
+    /// Sets the time back, and starts a new era.
+    SetBack(Timestamp),
+    EndHold,
+}
+
+/// The replicated record of jumps in the cluster's time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TimeHistory {
+    /// How often the time was set back. Timestamps from an earlier era are ignored.
+    pub era: u32,
+    /// Whether the cluster's time was ahead of the median clock at the last tick.
+    pub is_ahead: bool,
+    pub hold: Option<Hold>,
+    /// The jumps and outages of the latest hold, oldest first. They are kept after it ends.
+    pub gaps: Vec<Gap>,
+}
+
+/// A period in which nothing is deleted because of its age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold {
+    /// The last time that is not in doubt.
+    pub since: Timestamp,
+    /// The running time that is left. At 0, the hold lasts only while the cluster's time is ahead.
+    pub left_ns: u64,
+}
+
+/// A jump or an outage of more than a day.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    pub from: Timestamp,
+    pub to: Timestamp,
+    /// The expiries that were set before the gap and lie beyond it. Every other expiry from `to`
+    /// onward was set afterward, and must move if the time is set back.
+    pub earlier_expiries: OrdSet<Timestamp>,
+}
+
+/// A plan for moving stored times when the cluster's time is set back.
+pub(crate) struct Rewind {
+    pub from: Timestamp,
+    pub to: Timestamp,
+    /// The first gap that is being undone, if the gaps explain the difference.
+    gap: Option<Gap>,
+}
+
+impl TimeHistory {
+    /// Returns whether the leader should write a tick. `idle_ns` is the time since the last entry.
+    pub fn needs_tick(&self, idle_ns: u64, lead_ns: u64) -> bool {
+        idle_ns >= if self.hold.is_some() { HOLD_TICK_NS } else { COMPARE_INTERVAL_NS }
+            || self.is_ahead != (lead_ns > CLOCK_WRONG_NS)
+            || self.hold.is_none() && lead_ns > HOLD_NS
+    }
+
+    /// Counts the time between two log entries toward the hold. A pause that is much longer than the
+    /// leader's tick was an outage or a jump, and counts only as a late tick.
+    pub(crate) fn count_running_time(&mut self, step_ns: u64) {
+        if let Some(hold) = &mut self.hold {
+            hold.left_ns = hold.left_ns.saturating_sub(step_ns.min(2 * HOLD_TICK_NS));
+        }
+        self.hold.take_if(|hold| hold.left_ns == 0 && !self.is_ahead);
+    }
+
+    /// Starts or restarts the hold after a gap.
+    pub(crate) fn record_gap(&mut self, gap: Gap) {
+        let since = self.hold.map_or(gap.from, |hold| hold.since);
+        if self.hold.is_none() {
+            self.gaps.clear();
+        } else if self.gaps.len() >= GAPS_KEPT {
+            self.gaps.remove(0);
+        }
+        self.gaps.push(gap);
+        self.hold = Some(Hold { since, left_ns: HOLD_NS });
+    }
+
+    /// Records how far the cluster's time `now` is ahead of the median clock.
+    pub(crate) fn record_lead(&mut self, now: Timestamp, lead_ns: u64) {
+        self.is_ahead = lead_ns > CLOCK_WRONG_NS;
+        if lead_ns > HOLD_NS {
+            self.hold.get_or_insert(Hold { since: now.minus(lead_ns), left_ns: 0 });
+        }
+        self.count_running_time(0);
+    }
+
+    /// Starts a new era at `to`. A hold stays if a real outage accounts for part of the gap.
+    pub(crate) fn begin_era(&mut self, to: Timestamp) {
+        let hold = self.hold.filter(|hold| hold.left_ns > 0 && to.since(hold.since) > HOLD_NS);
+        *self = Self { era: self.era.saturating_add(1), is_ahead: false, hold, gaps: Vec::new() };
+    }
+
+    pub(crate) fn rewind(&self, from: Timestamp, to: Timestamp) -> Rewind {
+        // A gap that ends before the right time was a real outage.
+        let mut undone = self.gaps.iter().filter(|gap| gap.to > to);
+        let lengths = undone.clone().map(|gap| gap.to.since(gap.from));
+        let is_explained = lengths.fold(HOLD_NS, u64::saturating_add) >= from.since(to);
+        Rewind { from, to, gap: undone.next().filter(|_| is_explained).cloned() }
+    }
+}
+
+impl Rewind {
+    /// Moves an expiry. One that was set before the gap keeps its date. Any other keeps the time
+    /// that it has left, so that no credential lives longer than was requested.
+    pub(crate) fn expiry(&self, until: Timestamp) -> Timestamp {
+        match &self.gap {
+            _ if until == FOREVER => until,
+            // It had ended before the gap, perhaps by a logout, and must not come back.
+            Some(gap) if until <= gap.from => until.min(self.to),
+            Some(gap) if until < gap.to || gap.earlier_expiries.contains(&until) => until,
+            Some(_) | None => until.minus(self.from.since(self.to)),
+        }
+    }
+
+    /// Moves the time of an event that would otherwise lie in the future.
+    pub(crate) fn event(&self, at: Timestamp) -> Timestamp {
+        if at > self.to { at.minus(self.from.since(self.to)).min(self.to) } else { at }
+    }
+
+    /// Like `event`, for Unix seconds.
+    pub(crate) fn event_secs(&self, secs: u64) -> u64 {
+        self.event(Timestamp::from_secs(secs)).secs()
+    }
+}

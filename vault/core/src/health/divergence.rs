@@ -1,0 +1,73 @@
+//! Warnings about managers whose data differs from the others'.
+
+use std::collections::BTreeMap;
+
+use super::{Facts, ManagerFacts, Topic, Warning, warning};
+use crate::node::membership::has_majority;
+
+/// A digest of a manager's state as of one log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StateDigest {
+    pub index: u64,
+    /// The version of `cofferd` that computed it. Other versions may encode the same state
+    /// differently.
+    pub version: String,
+    pub digest: Vec<u8>,
+}
+
+/// Warns if the reporting manager has stopped because its log conflicts with the leader's.
+pub(super) fn conflict(facts: &Facts, all: &mut Vec<Warning>) {
+    let Some(index) = facts.conflict_index else { return };
+    let name = &facts.hostname;
+    all.push(warning(
+        true,
+        format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
+        format!(
+            "{}. If no manager has a leader, keep one manager's data instead, with coffer swarm init --force-new-cluster",
+            repair(name)
+        ),
+        Topic::on("log-conflict", name),
+    ));
+}
+
+/// Warns if the managers' states differ at the log index for which most of them have a digest.
+pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
+    let mut rounds = BTreeMap::<_, BTreeMap<&[u8], Vec<&ManagerFacts>>>::new();
+    for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
+        for StateDigest { index, version, digest } in &manager.digests {
+            rounds.entry((*index, version)).or_default().entry(digest).or_default().push(manager);
+        }
+    }
+    let fullest = rounds.into_iter().max_by_key(|(_, groups)| groups.values().flatten().count());
+    let Some(((index, _), groups)) = fullest.filter(|(_, groups)| groups.len() > 1) else { return };
+    let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
+    let is_majority = |group: &Vec<&ManagerFacts>| {
+        has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)
+    };
+    let others = groups.values().filter(|group| !is_majority(group)).flatten();
+    let mut names: Vec<_> = others.map(|manager| manager.hostname.as_str()).collect();
+    names.sort_unstable();
+    if groups.values().any(is_majority) {
+        all.extend(names.into_iter().map(|name| {
+            warning(
+                true,
+                format!("the data of manager {name} differs from the other managers' at log index {index}"),
+                repair(name),
+                Topic::on("state-differs", name),
+            )
+        }));
+    } else {
+        all.push(warning(
+            true,
+            format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
+            "run coffer backup save --stale on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
+            Topic::of("states-differ"),
+        ));
+    }
+}
+
+fn repair(name: &str) -> String {
+    format!(
+        "first save its data: on {name}, run coffer backup save --stale. On another manager, recover lost values from that file with coffer backup restore --only NAME. Then replace its data: coffer node demote {name}, and coffer node promote {name}"
+    )
+}

@@ -1,0 +1,59 @@
+//! Warnings about the cluster's time.
+
+use super::{Topic, Warning, warning};
+use crate::cluster::hold::Hold;
+use crate::limits::CLOCK_WRONG_NS;
+use crate::time::{Timestamp, approximate};
+
+/// Facts about the cluster's time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TimeFacts {
+    pub now: Timestamp,
+    /// The median of the voters' clocks, if a majority of them is known.
+    pub median: Option<Timestamp>,
+    pub hold: Option<Hold>,
+}
+
+pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
+    let offset_ns = facts.median.map_or(0, |median| facts.now.distance(median));
+    let is_wrong = offset_ns > CLOCK_WRONG_NS;
+    let is_ahead = is_wrong && facts.median < Some(facts.now);
+    if is_wrong {
+        let offset = approximate(offset_ns / 1_000_000_000);
+        let (direction, hint) = if is_ahead {
+            (
+                "ahead of",
+                "if the clocks are wrong, correct them. If they are right, run as root on a manager: coffer swarm time --set-back",
+            )
+        } else {
+            (
+                "behind",
+                "it follows once a majority of the managers' clocks has reached that time; check them with: coffer swarm time",
+            )
+        };
+        all.push(warning(
+            true,
+            format!("the cluster's time is {offset} {direction} the managers' clocks"),
+            hint,
+            Topic::of("cluster-time"),
+        ));
+    }
+    if let Some(hold) = facts.hold {
+        let since = hold.since.to_second();
+        let hint = if is_ahead {
+            "the hold lasts while the cluster's time is ahead; see: coffer swarm time".to_owned()
+        } else {
+            let left = approximate(hold.left_ns / 1_000_000_000);
+            format!(
+                "the hold ends in {left}. If the date {:.10} is right, you can end it now, as root on a manager: coffer swarm time --end-hold",
+                facts.now.to_second()
+            )
+        };
+        all.push(warning(
+            false,
+            format!("the cluster was off or its time jumped after {since}, so scheduled rotations and deletions by age are on hold"),
+            hint,
+            Topic::of("hold"),
+        ));
+    }
+}

@@ -1,0 +1,185 @@
+//! Tests for holds after a jump in time, and for setting the time back.
+
+use super::logins::is_in;
+use super::programs::{token, token_login};
+use super::trash::{trash, with_deleted};
+use super::*;
+use crate::cluster::hold::TimeChange;
+use crate::limits::{HOLD_NS, HOLD_TICK_NS};
+use crate::secret::trash::TrashStep;
+
+const HOUR: u64 = 3_600;
+const DAY: u64 = 86_400;
+
+impl World {
+    fn tick(&mut self, secs: u64, lead_secs: u64) {
+        self.now = self.later(secs);
+        self.root(
+            [TimeChange::Tick { lead_ns: lead_secs * SECOND, compares_states: false }.into()],
+        );
+    }
+
+    pub(super) fn set_back(&mut self, to: Timestamp) {
+        self.root([TimeChange::SetBack(to).into()]);
+        self.now = to;
+    }
+
+    fn is_on_hold(&self) -> bool {
+        self.state.time_history().hold.is_some()
+    }
+
+    fn accepts_token(&self, secret: &str) -> bool {
+        self.clone().apply(None, token_login("login", secret, "10.0.0.1")).is_ok()
+    }
+
+    fn add_token(&mut self, name: &str, secret: &str, secs: u64) {
+        self.root([token(name, secret, self.later(secs).nanos())]);
+    }
+}
+
+#[test]
+fn hold_lasts_a_day_of_running_time() {
+    let mut world = with_deleted(&["shop-old"]);
+    world.tick(400 * DAY, 0);
+    // Outages and further jumps do not count as running time.
+    (0..3).for_each(|_| world.tick(23 * HOUR, 0));
+    for _ in 0..HOLD_NS / HOLD_TICK_NS - 6 {
+        assert!(world.state.expired_secrets(world.now).is_empty());
+        assert!(world.apply(None, trash(TrashStep::Expire, &["shop-old"])).is_err());
+        world.tick(HOLD_TICK_NS / SECOND, 0);
+    }
+    assert_eq!(world.state.expired_secrets(world.now), [id_of("shop-old")]);
+}
+
+#[test]
+fn command_that_jumps_is_itself_on_hold() {
+    let mut world = with_deleted(&["shop-old"]);
+    world.now = world.later(400 * DAY);
+    assert!(world.state.expired_secrets(world.now).is_empty());
+    assert!(world.apply(None, trash(TrashStep::Expire, &["shop-old"])).is_err());
+}
+
+#[test]
+fn hold_cannot_end_while_the_time_is_ahead() {
+    let mut world = shop();
+    world.tick(400 * DAY, 0);
+    (0..2_000).for_each(|_| world.tick(60, 400 * DAY));
+    assert!(world.apply(None, TimeChange::EndHold.into()).is_err());
+    assert!(world.is_on_hold());
+    world.tick(1, 0);
+    assert!(!world.is_on_hold());
+    // The clocks are corrected only after the hold has ended.
+    world.tick(1, 400 * DAY);
+    assert!(world.is_on_hold());
+}
+
+#[test]
+fn only_root_changes_the_time() {
+    for change in [TimeChange::EndHold, TimeChange::SetBack(Timestamp::default())] {
+        assert!(!shop().error_for("dev", change.into()).is_empty());
+        assert!(!shop().error_for("ops", change.into()).is_empty());
+    }
+}
+
+#[test]
+fn setting_back_restores_only_credentials_from_before_the_jump() {
+    for jump in [8 * DAY, 400 * DAY] {
+        let mut world = shop();
+        world.add_token("early", "early", 90 * DAY);
+        world.root([log_in("left", "dev", None)]);
+        world.root([Action::Access(PolicyChange::Logout(key_of("left")))]);
+        let right_time = world.later(10);
+        world.tick(jump, 0);
+        assert!(!is_in(&world, "dev"));
+        world.add_token("late", "late", 30 * DAY);
+        world.root([log_in("during", "dev", None), give("dev reader bank-*", world.later(HOUR))]);
+        let revived = world.state.revived_at(world.now, right_time).listed;
+        let lists = |text| revived.iter().any(|(description, _)| description.contains(text));
+        assert_eq!(
+            [lists("dev's session"), lists("of early"), lists("of late")],
+            [true, jump > 90 * DAY, false]
+        );
+
+        world.set_back(right_time);
+        assert!(!world.is_on_hold());
+        assert_eq!(["dev", "during", "left"].map(|key| is_in(&world, key)), [true, true, false]);
+        assert!(world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
+        world.now = world.later(HOUR);
+        assert!(!world.rights("during").may(Verb::Read, Of::Secret, "bank-db"));
+        for (days, expected) in
+            [(29, [true, true]), (30, [true, false]), (89, [true, false]), (90, [false, false])]
+        {
+            world.now = right_time.plus(days * DAY * SECOND);
+            assert_eq!(
+                ["early", "late"].map(|secret| world.accepts_token(secret)),
+                expected,
+                "{jump} {days}"
+            );
+        }
+    }
+}
+
+#[test]
+fn setting_back_tells_an_outage_from_a_later_jump() {
+    let mut world = shop();
+    world.tick(3 * DAY, 0);
+    world.add_token("early", "early", 90 * DAY);
+    let right_time = world.later(10);
+    world.tick(2 * DAY, 0);
+    world.add_token("late", "late", 30 * DAY);
+    world.tick(400 * DAY, 0);
+    world.set_back(right_time);
+    world.now = world.later(30 * DAY);
+    assert_eq!(["early", "late"].map(|secret| world.accepts_token(secret)), [true, false]);
+}
+
+#[test]
+fn setting_back_a_short_jump_extends_no_credential() {
+    let mut world = shop();
+    let right_time = world.now;
+    world.tick(20 * HOUR, 0);
+    world.add_token("late", "late", HOUR);
+    world.set_back(right_time);
+    assert!(world.accepts_token("late"));
+    world.now = world.later(HOUR);
+    assert!(!world.accepts_token("late"));
+}
+
+#[test]
+fn hold_keeps_expired_credentials_until_a_limit() {
+    let mut world = World::of(&["dev developer *"]);
+    world.add_token("app", "first", DAY);
+    world.root([give("dev reader a-*", world.later(DAY))]);
+    world.tick(400 * DAY, 0);
+    world.add_token("app", "second", DAY);
+    world.root([give("dev reader b-*", FOREVER), log_in("new", "dev", None)]);
+    let policy = world.state.policy();
+    assert_eq!(policy.identity("app").unwrap().tokens.len(), 2);
+    assert_eq!(policy.identity("dev").unwrap().sessions.len(), 2);
+    assert_eq!(policy.bindings_of("dev").len(), 3);
+    world.add_token("app", "third", DAY);
+}
+
+#[test]
+fn stamp_from_an_earlier_era_cannot_raise_the_time() {
+    let mut world = shop();
+    let right_time = world.now;
+    world.tick(400 * DAY, 0);
+    let late = |action| at(world.now.nanos(), action);
+    let [write, grant] = [late(secret("new")), late(give("dev reader bank-*", world.later(HOUR)))];
+    world.set_back(right_time);
+    assert!(matches!(world.state.run(1_000, write), Outcome::Created(_)));
+    assert!(matches!(world.state.run(1_001, grant), Outcome::Refused(_)));
+    assert_eq!(world.state.clock(), right_time);
+}
+
+#[test]
+fn secret_removed_during_a_jump_is_purged_on_time() {
+    let mut world = shop();
+    let right_time = world.now;
+    world.tick(400 * DAY, 0);
+    world.root([Action::Secret(SecretAction::Remove(Class::Secret, id_of("shopping")))]);
+    world.set_back(right_time);
+    (0..7).for_each(|_| world.tick(DAY, 0));
+    assert_eq!(world.state.expired_secrets(world.now), [id_of("shopping")]);
+}

@@ -1,0 +1,124 @@
+//! Reads the other managers' clocks and their fitness to lead. On the leader, it then hands over to
+//! a fitter manager, or has the managers compare their states if that is due.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::cluster::hold::TimeChange;
+use coffer_core::limits::{
+    CLOCK_POLL_INTERVAL, CLOCK_WARN_NS, COMPARE_INTERVAL_NS, DIAL_MS_MAX, HANDOVER_INTERVAL,
+};
+use coffer_core::node::handover::Fitness;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_raft::{MemberStatus, View};
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::{Controller, Next, consensus_stopped};
+use crate::client;
+use crate::manager::{CallError, Manager};
+
+/// The interval between polls while a clock or this manager's disk is in doubt.
+const URGENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The controller that polls the other managers.
+#[derive(Default)]
+pub struct PeerPoll {
+    polled_at: Option<Instant>,
+    handed_over_at: Option<Instant>,
+}
+
+impl Controller for PeerPoll {
+    const NAME: &'static str = "peer-poll";
+    const RETRY: Duration = URGENT_INTERVAL;
+    type Watched = ();
+    type Error = CallError;
+
+    fn watched(&self, _state: &State) {}
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        _view: &View,
+        leads: bool,
+    ) -> Result<Next, CallError> {
+        let mut peers = manager.consensus().raft_status().members;
+        peers.retain(|member| member.raft_id != manager.membership().raft_id);
+        let is_due = self.polled_at.is_none_or(|at| at.elapsed() >= CLOCK_POLL_INTERVAL);
+        if peers.is_empty() || !is_due && !is_urgent(manager, &peers) {
+            return Ok(Next::After(URGENT_INTERVAL));
+        }
+        self.polled_at = Some(Instant::now());
+        let mut leadership = manager.consensus().leads();
+        let responses = tokio::select! {
+            // Do not delay shutdown by waiting for responses.
+            () = consensus_stopped(&mut leadership) => return Ok(Next::Change),
+            responses = join_all(peers.iter().map(|peer| poll(manager, peer))) => responses,
+        };
+        if leads && !self.hand_over_if_unfit(manager).await {
+            compare_states_if_due(manager, &responses).await?;
+        }
+        Ok(Next::After(URGENT_INTERVAL))
+    }
+}
+
+impl PeerPoll {
+    /// Hands leadership to a fitter manager, if there is one. Returns whether it tried.
+    async fn hand_over_if_unfit(&mut self, manager: &Manager) -> bool {
+        let has_tried = self.handed_over_at.is_none_or(|at| at.elapsed() >= HANDOVER_INTERVAL)
+            && manager.consensus().hand_over_to_fitter(manager.fitness()).await;
+        if has_tried {
+            self.handed_over_at = Some(Instant::now());
+        }
+        has_tried
+    }
+}
+
+fn is_urgent(manager: &Manager, peers: &[MemberStatus]) -> bool {
+    let stamps = manager.consensus().stamps();
+    let mut offsets = peers.iter().filter_map(|peer| stamps.offset_of(peer.raft_id));
+    offsets.any(|offset| offset.at_least_ns() >= CLOCK_WARN_NS)
+        || stamps.times().median.is_none()
+        || manager.fitness() < Fitness::BEST
+}
+
+/// Records a peer's clock and fitness. Returns its applied index if it has no digest to compare.
+async fn poll(manager: &Manager, peer: &MemberStatus) -> Option<u64> {
+    let hello = async || {
+        let call = client::peers::hello(manager.dialer(), &peer.node_id);
+        timeout(Duration::from_millis(DIAL_MS_MAX), call).await.ok()?.ok()
+    };
+    // Discard the first sample, whose round trip may include connection setup.
+    let is_reachable = hello().await.is_some();
+    let start = Instant::now();
+    let response = if is_reachable { hello().await } else { None };
+    let fitness = response.as_ref().map(|response| Fitness {
+        has_responsive_disk: response.has_responsive_disk,
+        has_free_space: response.has_free_space,
+        has_agreed_clock: response.has_agreed_clock,
+    });
+    manager.consensus().set_fitness(peer.raft_id, fitness);
+    let response = response?;
+    let time = Timestamp::from_nanos(response.clock);
+    manager.consensus().stamps().record_peer(peer.raft_id, time, start.elapsed());
+    manager.meters().clients.record_peer_keys(&response.served_keys);
+    (!response.has_compared && !response.has_conflict).then_some(response.applied)
+}
+
+/// Has the managers compare their states regularly, and when one has joined or restarted.
+async fn compare_states_if_due(
+    manager: &Manager,
+    uncompared_indexes: &[Option<u64>],
+) -> Result<(), CallError> {
+    let times = manager.times();
+    let is_due = manager.consensus().digests().last_request().is_none_or(|(index, at)| {
+        times.stamp.distance(at) >= COMPARE_INTERVAL_NS
+            || uncompared_indexes.iter().flatten().any(|applied| *applied >= index)
+    });
+    let has_majority = !manager.consensus().raft_status().has_lost_quorum();
+    if let Some(lead_ns) = times.lead_ns().filter(|_| is_due && has_majority) {
+        manager.act(TimeChange::Tick { lead_ns, compares_states: true }.into()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! Detects a leader whose log contradicts what this manager has committed.
+//!
+//! Raft assumes that this cannot happen, and would keep both histories without noticing. It does
+//! happen if a disk is restored from a copy, and a majority then forgets what it had acknowledged.
+//! A manager that finds a conflict leaves consensus for good, and keeps its data for the operator.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use coffer_os::simulation;
+use coffer_storage::folder::{self, Folder};
+use openraft::{Raft, RaftLogReader};
+use tonic::Status;
+
+use crate::codec::{decode_payload, encode_payload};
+use crate::machine::Machine;
+use crate::store::LogStore;
+use crate::types::{Entry, LogId, Types, Vote};
+
+/// The file that records a conflict. It holds the last committed index, in decimal.
+pub(crate) const CONFLICT_FILE: &str = "conflict";
+
+/// Whether this manager has found a conflict.
+pub(crate) struct Conflict {
+    folder: Arc<dyn Folder>,
+    /// The last index that this manager had committed when it found the conflict.
+    index: OnceLock<u64>,
+}
+
+/// The parts of a leader's message that say what its log contains.
+pub(crate) struct LeaderLog<'a> {
+    pub vote: Vote,
+    pub ids: [Option<LogId>; 2],
+    pub entries: &'a [Entry],
+}
+
+impl Conflict {
+    /// Reads the record of an earlier conflict from the cluster's directory.
+    pub(crate) fn load(folder: Arc<dyn Folder>) -> io::Result<Self> {
+        let index = match folder.read(CONFLICT_FILE) {
+            Ok(text) => OnceLock::from(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
+            Err(error) => return Err(error),
+        };
+        Ok(Self { folder, index })
+    }
+
+    pub(crate) fn index(&self) -> Option<u64> {
+        self.index.get().copied()
+    }
+
+    /// Fails once a conflict has been found. Every Raft call, in either direction, must pass this.
+    pub(crate) fn require_none(&self) -> Result<(), Status> {
+        let stopped = "this manager has stopped because its log conflicts with the leader's";
+        self.index().map_or(Ok(()), |_| Err(Status::failed_precondition(stopped)))
+    }
+
+    /// Checks a leader's message before Raft sees it, and stops this manager if it conflicts.
+    pub(crate) async fn check(
+        &self,
+        raft: &Raft<Types, Machine>,
+        log: &LogStore,
+        leader: LeaderLog<'_>,
+    ) -> Result<(), Status> {
+        if !log.committed().is_none_or(|committed| leader.plainly_continues(committed))
+            && let Some(committed) = Box::pin(leader.contradicted(raft, log)).await
+        {
+            self.record(raft, committed.index()).await;
+        }
+        self.require_none()
+    }
+
+    async fn record(&self, raft: &Raft<Types, Machine>, index: u64) {
+        if self.index.set(index).is_err() {
+            return;
+        }
+        raft.runtime_config().elect(false);
+        tracing::error!(
+            index,
+            "the leader lacks changes that this manager has committed, so this manager has stopped serving: see coffer status"
+        );
+        let folder = Arc::clone(&self.folder);
+        let text = format!("{index}\n");
+        let write = move || folder::replace(folder.as_ref(), CONFLICT_FILE, text.as_bytes());
+        if let Err(error) = simulation::blocking(write).await.flatten() {
+            tracing::error!(%error, "cannot record the conflict on disk");
+        }
+    }
+}
+
+impl LeaderLog<'_> {
+    fn all_ids(&self) -> impl Iterator<Item = LogId> {
+        self.ids.into_iter().flatten().chain(self.entries.iter().map(|entry| entry.log_id))
+    }
+
+    /// Returns whether the message only adds to what the same leader has already committed here.
+    /// This holds for nearly every message, and needs no call to Raft's core.
+    fn plainly_continues(&self, committed: LogId) -> bool {
+        self.all_ids().all(|id| id.committed_leader_id() == committed.committed_leader_id())
+            && self.entries.first().is_none_or(|entry| entry.log_id.index() > committed.index())
+    }
+
+    /// Returns the last committed entry if the leader's log cannot contain everything up to it.
+    async fn contradicted(&self, raft: &Raft<Types, Machine>, log: &LogStore) -> Option<LogId> {
+        let vote = self.vote;
+        let ids: Vec<_> = self.all_ids().collect();
+        let compared = raft.with_raft_state(move |state| {
+            // A deposed leader may lack committed entries. Raft rejects it by its vote.
+            let committed = *state.local_committed().filter(|_| vote >= *state.vote_ref())?;
+            let differs = |id: &LogId| contradicts(*id, committed, state.log_ids.get(id.index()));
+            Some((committed, ids.iter().any(differs)))
+        });
+        let (committed, has_other_id) = compared.await.ok()??;
+        (has_other_id || self.has_other_payload(committed, log.clone()).await).then_some(committed)
+    }
+
+    /// Compares the entries themselves, because a restored manager can be elected in the same term
+    /// twice, and then gives the same IDs to other entries.
+    async fn has_other_payload(&self, committed: LogId, mut log: LogStore) -> bool {
+        let Some((first, last)) = self.entries.first().zip(self.entries.last()) else {
+            return false;
+        };
+        let overlap = first.log_id.index()..=last.log_id.index().min(committed.index());
+        let stored = log.try_get_log_entries(overlap).await.unwrap_or_default();
+        stored.iter().any(|local| {
+            let position = usize::try_from(local.log_id.index() - first.log_id.index()).ok();
+            let sent = position.and_then(|position| self.entries.get(position));
+            // Decode the local entry like the leader's, in case it has never left memory.
+            let local = decode_payload(encode_payload(&local.payload).as_slice()).ok();
+            sent.zip(local).is_some_and(|(sent, local)| sent.payload != local)
+        })
+    }
+}
+
+/// Returns whether a log that contains `id` cannot also contain `committed`. `local` is this
+/// manager's entry at the same index, unless it was purged.
+fn contradicts(id: LogId, committed: LogId, local: Option<LogId>) -> bool {
+    // Later entries in a log never come from an earlier leader.
+    if id.index() > committed.index() {
+        id.committed_leader_id() < committed.committed_leader_id()
+    } else {
+        local.map_or(id > committed, |local| local != id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_storage::log::Position;
+
+    use super::*;
+    use crate::types::log_id;
+
+    #[test]
+    fn only_incompatible_log_ids_contradict_a_committed_entry() {
+        let id = |term, index| log_id(Position { term, node: 1, index });
+        for (leaders, local, expected) in [
+            (id(3, 10), Some(id(3, 10)), false),
+            (id(2, 5), Some(id(2, 5)), false),
+            (id(4, 10), Some(id(3, 10)), true),
+            (id(1, 5), Some(id(2, 5)), true),
+            // An uncommitted entry may be replaced.
+            (id(4, 11), Some(id(3, 11)), false),
+            (id(2, 11), None, true),
+            // The local entry was purged.
+            (id(2, 5), None, false),
+            (id(4, 5), None, true),
+        ] {
+            assert_eq!(contradicts(leaders, id(3, 10), local), expected, "{leaders} {local:?}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! `Swarm.Time`, which shows the cluster's time, sets it back, or ends a hold.
+
+use coffer_core::cluster::hold::TimeChange;
+use coffer_core::limits::CLOCK_WRONG_NS;
+use coffer_core::state::Revived;
+use coffer_core::time::Timestamp;
+use coffer_manager::{Manager, RequestContext, TimeError};
+use coffer_proto::v1;
+use coffer_proto::v1::time_request::Change;
+use tonic::Status;
+
+use crate::api::convert::nanos;
+
+pub(super) async fn change(
+    manager: &Manager,
+    context: RequestContext,
+    change: Option<Change>,
+) -> Result<(), Status> {
+    match change {
+        Some(Change::SetBack(confirmed)) => {
+            let confirmed = Timestamp::from_nanos(confirmed.try_into().unwrap_or(0));
+            manager.set_time_back(context, confirmed).await?;
+        }
+        Some(Change::EndHold(true)) => {
+            manager.act_for(context, TimeChange::EndHold.into()).await?;
+        }
+        Some(Change::EndHold(false)) | None => {}
+    }
+    Ok(())
+}
+
+pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Status> {
+    let view = manager.read().await?;
+    let times = manager.times();
+    let median = times.median.ok_or(TimeError::ClocksUnknown)?;
+    let is_ahead = times.lead_ns() > Some(CLOCK_WRONG_NS);
+    let Revived { listed, count } = if is_ahead {
+        view.on_other_thread(move |state| state.revived_at(times.stamp, median)).await
+    } else {
+        Revived::default()
+    };
+    let revived = listed.into_iter().map(|(description, until)| v1::RevivedCredential {
+        description,
+        expires_at: nanos(until),
+    });
+    let hold = view.state.time_history().hold;
+    Ok(v1::TimeResponse {
+        now: nanos(times.stamp),
+        clocks: nanos(median),
+        is_ahead,
+        hold_since: hold.map(|hold| nanos(hold.since)),
+        hold_left_secs: hold.map_or(0, |hold| hold.left_ns / 1_000_000_000),
+        revived: revived.collect(),
+        revived_count: count,
+    })
+}
