@@ -76,14 +76,22 @@ pub const WARNINGS: &[Warning] = &[
     other("these may still be running with an expired certificate", &[], CUT_OFF),
     other("these services or volumes hold an expired certificate on this node", &[], CUT_OFF),
     urgent("the cluster's time is {offset} {direction} the managers' clocks", &[], JUMP),
-    other("so scheduled rotations and deletions by age are on hold", &[], JUMP),
+    other(
+        "the cluster was off or its time jumped after {since}, so scheduled rotations and deletions by age are on hold",
+        &[],
+        JUMP,
+    ),
     urgent(
         "manager {name} has stopped serving",
         &[],
         "manager_stops_when_a_restored_disk_loses_its_writes",
     ),
     urgent("the data of manager {name} differs", &[], DIFFERS),
-    urgent("have different data at log index {index}, and no majority agrees", &[], DIFFERS),
+    urgent(
+        "managers {} have different data at log index {index}, and no majority agrees",
+        &[],
+        DIFFERS,
+    ),
     urgent(
         "this manager has to rejoin",
         &["CofferLeftBehind"],

@@ -3301,6 +3301,9 @@ pub struct SnapshotStart {
     pub is_ahead: bool,
     #[prost(message, optional, tag = "16")]
     pub hold: ::core::option::Option<Hold>,
+    /// The first entry of each of the latest leaders, oldest first.
+    #[prost(message, repeated, tag = "17")]
+    pub term_starts: ::prost::alloc::vec::Vec<LogId>,
 }
 /// An entry that shows that the cluster is running.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

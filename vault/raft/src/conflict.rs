@@ -30,7 +30,7 @@ pub(crate) struct Conflict {
 /// The parts of a leader's message that say what its log contains.
 pub(crate) struct LeaderLog<'a> {
     pub vote: Vote,
-    pub ids: [Option<LogId>; 2],
+    pub ids: &'a [Option<LogId>],
     pub entries: &'a [Entry],
 }
 
@@ -90,7 +90,7 @@ impl Conflict {
 
 impl LeaderLog<'_> {
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
-        self.ids.into_iter().flatten().chain(self.entries.iter().map(|entry| entry.log_id))
+        self.ids.iter().flatten().copied().chain(self.entries.iter().map(|entry| entry.log_id))
     }
 
     /// Returns whether the message only adds to what the same leader has already committed here.

@@ -44,11 +44,17 @@ const SNAPSHOT_SUFFIX: &str = ".snap";
 /// The suffix of a file that is still being written.
 pub(super) const DRAFT_SUFFIX: &str = ".new";
 
+/// The number of leaders whose first entry a view remembers.
+const TERM_STARTS_KEPT: usize = 256;
+
 /// The state as of a particular log entry. Clones share structure.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub state: State,
     pub(super) applied: Option<LogId>,
+    /// The first entry of each of the latest leaders. With these, a manager that receives a snapshot
+    /// can tell whether it continues that manager's own log.
+    pub(super) term_starts: Arc<Vec<LogId>>,
     pub(super) membership: StoredMembership,
 }
 
@@ -279,7 +285,14 @@ impl View {
 
     fn apply(&mut self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
         let id = entry.log_id;
-        self.applied = Some(id);
+        let previous = self.applied.replace(id);
+        if previous
+            .is_none_or(|previous| previous.committed_leader_id() != id.committed_leader_id())
+        {
+            let starts = Arc::make_mut(&mut self.term_starts);
+            starts.push(id);
+            starts.drain(..starts.len().saturating_sub(TERM_STARTS_KEPT));
+        }
         match entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
@@ -501,6 +514,7 @@ pub(super) fn push_records(
 ) -> io::Result<()> {
     let start = stored::SnapshotStart {
         last: view.applied.as_ref().map(stored_id),
+        term_starts: view.term_starts.iter().map(stored_id).collect(),
         membership_at: view.membership.log_id().as_ref().map(stored_id),
         membership: Some(codec::membership_to(view.membership.membership())),
         ..codec::start_of(&view.state)
@@ -568,6 +582,7 @@ pub(crate) fn read_view(
 pub(super) struct ViewRestorer {
     state: StateBuilder,
     applied: Option<LogId>,
+    term_starts: Vec<LogId>,
     membership: StoredMembership,
     records: u64,
     expected: Option<u64>,
@@ -585,14 +600,16 @@ impl ViewRestorer {
         if found != expected {
             return Err((found, expected));
         }
-        let Self { state, applied, membership, .. } = self;
-        Ok(View { state: state.finish(), applied, membership })
+        let Self { state, applied, term_starts, membership, .. } = self;
+        Ok(View { state: state.finish(), applied, term_starts: term_starts.into(), membership })
     }
 
     fn record(&mut self, record: Record) -> Result<(), CodecError> {
         match record {
             Record::Start(start) => {
                 self.applied = start.last.map(|id| log_id(position_of(id)));
+                self.term_starts =
+                    start.term_starts.iter().map(|id| log_id(position_of(*id))).collect();
                 let at = start.membership_at.map(|id| log_id(position_of(id)));
                 let membership = codec::membership_from(start.membership.clone())?;
                 self.membership = StoredMembership::new(at, membership);

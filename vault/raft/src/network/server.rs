@@ -141,7 +141,7 @@ impl RpcHandler {
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.leader_contact.record();
         let append = wire::append_from(request).map_err(decode_error)?;
-        let ids = [append.prev_log_id, append.leader_commit];
+        let ids = &[append.prev_log_id, append.leader_commit];
         let leader = LeaderLog { vote: append.vote, ids, entries: &append.entries };
         self.conflict.check(&self.raft, &self.log, leader).await?;
         Ok(append)
@@ -254,7 +254,7 @@ impl RaftCalls for RpcHandler {
         check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
-        let ids = [meta.last_log_id, *meta.last_membership.log_id()];
+        let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
         self.conflict.check(&self.raft, &self.log, LeaderLog { vote, ids, entries: &[] }).await?;
         self.take_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
@@ -265,6 +265,10 @@ impl RaftCalls for RpcHandler {
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
+        let ids: Vec<_> = view.term_starts.iter().copied().map(Some).collect();
+        self.conflict
+            .check(&self.raft, &self.log, LeaderLog { vote, ids: &ids, entries: &[] })
+            .await?;
         let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
         let file =
             SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };

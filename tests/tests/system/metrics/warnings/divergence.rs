@@ -66,7 +66,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
             &["swarm", "rotate-keys"],
             &["cert", "roots", "--crl"],
         ] {
-            witness.node.coffer(args).refused_by_daemon("this manager has stopped serving");
+            witness.node.coffer(args).refused_by_daemon("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
         }
     }
     // The witness neither votes nor acknowledges, so the third manager alone has no majority.

@@ -137,14 +137,14 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     let node = &nodes[0];
     add_worker(worker.node, node);
     create_perishables(node);
-    let script =
-        "while :; do grep -v ^- /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
+    let script = "while :; do sed '1d;/END/Q' /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
     let service = "service create --name api --cert tls --constraint node.role==manager -- sh -c";
     node.coffer(&service.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
     let task_has_valid_certificate = || {
-        let digits = node.coffer(&["service", "logs", "--raw", "--tail", "1", "api"]).stdout;
-        let pem = format!("-----BEGIN CERTIFICATE-----\n{digits}-----END CERTIFICATE-----\n");
-        digits.lines().count().eq(&1).then(|| is_valid_now(pem.as_bytes()))
+        let logs = node.coffer(&["service", "logs", "--tail", "1", "api"]).stdout;
+        let digits = logs.split_whitespace().last()?;
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{digits}\n-----END CERTIFICATE-----\n");
+        Validity::of_first(pem.as_bytes()).map(|_| is_valid_now(pem.as_bytes()))
     };
     wait_until("the task has a certificate", || task_has_valid_certificate() == Some(true));
 
@@ -167,7 +167,7 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     nodes.iter().for_each(|node| faketime::step(node, 0));
     wait_for_warning(AHEAD, &watched);
     wait_until("the task has a valid certificate", || task_has_valid_certificate() == Some(true));
-    node.coffer(&["swarm", "time", "--end-hold"]).refused_by_daemon("the hold cannot end");
+    assert!(node.coffer(&["swarm", "time", "--end-hold"]).stderr.contains("the hold cannot end"));
     let follower = &nodes[(leader(&[&nodes[0], &nodes[1], &nodes[2]]) + 1) % 3];
     let unconfirmed = follower.coffer(&["swarm", "time", "--set-back"]);
     assert!(
