@@ -28,7 +28,7 @@ fn name(key: usize) -> String {
     format!("register-{key}")
 }
 
-fn draft(name: &str) -> NewSecret {
+pub fn draft(name: &str) -> NewSecret {
     NewSecret {
         name: SecretName::parse(name).expect("the name is valid"),
         labels: Labels::default(),

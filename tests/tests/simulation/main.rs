@@ -7,6 +7,7 @@
 //! Each seed runs in its own process, because some libraries keep global counters.
 
 mod clients;
+mod clocks;
 mod commands;
 mod contract;
 mod disk;
@@ -19,6 +20,7 @@ mod operator;
 #[path = "../system/faults/order.rs"]
 mod order;
 mod planted;
+mod restores;
 mod run;
 mod seeds;
 mod settle;

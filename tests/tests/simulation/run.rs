@@ -1,11 +1,13 @@
 //! One simulation run. A cluster is formed and subjected to commands and faults, and must then meet
 //! the availability guarantee and reach a stable state.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coffer_core::keys::seal::Epoch;
 use coffer_core::state::command::{Action, KeysAction};
+use coffer_manager::Manager;
 use turmoil::{Builder, Sim};
 
 use crate::clients::{self, KEYS};
@@ -14,7 +16,7 @@ use crate::net::{Simulated, Watcher};
 use crate::operator::{self, Operator};
 use crate::stage::{MANAGERS_MAX, NODES_MAX, lock, stage};
 use crate::wgl::{self, Verdict};
-use crate::{contract, disk, faults, node, order, settle, task, voters};
+use crate::{clocks, contract, disk, faults, node, order, restores, settle, task, voters};
 
 /// The amount of simulated time that passes in each step.
 const TICK: Duration = Duration::from_millis(4);
@@ -22,7 +24,7 @@ const TICK: Duration = Duration::from_millis(4);
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a stable cluster may take to serve every client. Detecting a connection that lost data
 /// in a partition takes up to ten seconds, and another manager may be waiting on that connection.
-const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
+pub const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 /// How long commands and faults are injected, unless `COFFER_SIM_SECONDS` overrides it.
 const FAULT_PHASE_SECS: u64 = 8;
 
@@ -121,18 +123,23 @@ fn all_made_progress(since: u64) -> bool {
     stage().managers().into_iter().all(reads) && (0..KEYS).all(writes)
 }
 
-/// Returns whether all managers have applied the same entries.
-fn all_applied_the_same() -> bool {
+/// Returns the managers that have not stopped because of a conflict.
+fn serving_managers() -> impl Iterator<Item = Arc<Manager>> {
     let managers = stage().nodes().filter_map(|node| stage().manager(node));
-    let applied: Vec<u64> = managers.map(|one| one.consensus().view().applied_index()).collect();
+    managers.filter(|manager| manager.consensus().conflict_index().is_none())
+}
+
+/// Returns whether all serving managers have applied the same entries.
+pub fn all_applied_the_same() -> bool {
+    let applied: Vec<u64> =
+        serving_managers().map(|manager| manager.consensus().view().applied_index()).collect();
     applied.iter().all(|index| *index == applied[0])
 }
 
-/// Checks that all managers have identical states, once they have applied the same entries.
-fn invariant_states_are_equal() {
-    let states: Vec<String> = stage()
-        .nodes()
-        .filter_map(|node| Some(format!("{:#?}", stage().manager(node)?.consensus().view().state)))
+/// Checks that all serving managers have identical states, once they have applied the same entries.
+pub fn invariant_states_are_equal() {
+    let states: Vec<String> = serving_managers()
+        .map(|manager| format!("{:#?}", manager.consensus().view().state))
         .collect();
     for (node, state) in states.iter().enumerate().skip(1) {
         let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
@@ -200,11 +207,29 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     is_sound()?;
     contract::check(world);
     is_sound()?;
+    check_recovery(world);
+    invariant_no_follower_introduces_a_key(world);
+    invariant_a_repeated_request_acts_once(world);
+    is_sound()?;
+    clocks::check(world);
+    is_sound()?;
+    restores::check(world);
+    is_sound()
+}
+
+/// Checks that the cluster stabilizes and serves every client, and that all managers agree.
+pub fn check_recovery(world: &mut World<'_>) {
     // Pause the clients, because stabilizing can take a long time and they would add nothing useful
     // to the history.
     stage().has_clients.store(false, Ordering::Relaxed);
     settle::check(world);
-    is_sound()?;
+    if serving_managers().count() < stage().managers().len() {
+        stage()
+            .record_violation("a manager reports a conflict, but no disk was restored".to_owned());
+    }
+    if !lock(&stage().wrong).is_empty() {
+        return;
+    }
     let since = stage().moment();
     stage().has_clients.store(true, Ordering::Relaxed);
     world.must("all clients make progress", RECOVERED_WITHIN, || all_made_progress(since));
@@ -215,9 +240,6 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
         all_applied_the_same,
     );
     invariant_states_are_equal();
-    invariant_no_follower_introduces_a_key(world);
-    invariant_a_repeated_request_acts_once(world);
-    is_sound()
 }
 
 /// A leader that is deposed while it proposes a new data key must not hand the proposal to its
