@@ -8,6 +8,7 @@
 //! `.ci/long operations` runs 1,000 commands and 1,000 faults. `COFFER_OPERATIONS` sets that
 //! number and `COFFER_SEED` the random choices; timing still differs from run to run.
 
+mod accidents;
 mod commands;
 mod faults;
 pub(crate) mod journal;
@@ -41,7 +42,7 @@ const ALLOWANCE: Duration = Duration::from_secs(20);
 #[ignore = "needs root: run .ci/run"]
 fn majority_accepts_writes_during_random_commands_and_faults() {
     needs::root();
-    let nodes = coffer_tests::cluster::nodes::<NODES>();
+    let nodes = coffer_tests::faketime::nodes::<NODES>();
     let size = std::env::var("COFFER_OPERATIONS")
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
     let seed = SeededRng::seed();
@@ -81,6 +82,8 @@ struct Episode {
     /// Whether a manager may still be leaving the cluster. If so, further faults could make it
     /// leave while no majority is available to record its departure.
     is_leaving: bool,
+    /// Whether a majority of the clocks was ahead, so that the operator may have to set the time back.
+    may_be_ahead: bool,
 }
 
 impl<'a> Cluster<'a> {
@@ -108,8 +111,11 @@ impl<'a> Cluster<'a> {
         if self.episode.managers.is_empty() {
             self.settle();
         }
-        if self.random.below(4) == 0 {
-            self.keep_manager_offline_during_change();
+        match self.random.below(12) {
+            0..3 => self.keep_manager_offline_during_change(),
+            3..5 => self.jump_clocks(),
+            5 => self.restore_disk(),
+            _ => {}
         }
         for _ in 0..=self.random.below(3) {
             self.run_burst();

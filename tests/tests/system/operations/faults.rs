@@ -97,7 +97,7 @@ impl Cluster<'_> {
         self.check_majority_serves();
     }
 
-    fn record_fault(&mut self, name: &str, victim: usize) {
+    pub(super) fn record_fault(&mut self, name: &str, victim: usize) {
         self.journal.count("fault", name);
         self.journal.note(&format!("fault: {name} ({victim})"));
     }

@@ -99,6 +99,14 @@ impl Cluster<'_> {
                 *healthy_at = Instant::now();
             }
         }
+        if self.episode.may_be_ahead {
+            let leader = self.machines[survey.leader].node;
+            if leader.coffer(&["status"]).stdout.contains("swarm time --set-back") {
+                self.journal.count("cleanup", "time set back");
+                let run = leader.coffer(&["swarm", "time", "--set-back", "--yes"]);
+                return Err(format!("the time was ahead: {run:?}"));
+            }
+        }
         let has_removed = self.remove_orphaned_records(&survey);
         if self.reset_stranded_nodes(&survey, healthy_at) || has_removed {
             return Err("the operator is still cleaning up".to_owned());
