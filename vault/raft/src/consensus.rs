@@ -44,6 +44,7 @@ use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
 use super::network::{Envelope, ForwardError, LastEventTime, Network, Peers, RpcHandler};
 use super::reads::{Freshness, ReadTarget, Reads};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
+use super::store::LogStore;
 use super::types::{Member, Proposal, Types};
 
 /// The delay before repeating a snapshot request that Raft may have dropped.
@@ -143,6 +144,7 @@ pub struct Consensus {
     torn: Option<TornTail>,
     disk: DiskWatch,
     log: LogKeys,
+    store: LogStore,
 }
 
 impl Consensus {
@@ -164,6 +166,7 @@ impl Consensus {
         let (place, options) = (start.log_location, start.log_options);
         let opened = open_log(place, start.log_key, options, hooks, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
+        let store = log.clone();
         if let Some(applied) = &views.borrow().applied {
             log.vote_at_least(applied);
         }
@@ -228,6 +231,7 @@ impl Consensus {
             events,
             torn,
             disk,
+            store,
             log,
         })
     }
@@ -533,7 +537,13 @@ impl Consensus {
     pub async fn hand_over_to_fitter(&self, local: Fitness) -> bool {
         let candidates = self.candidates();
         let Some(next) = fitter_successor(local, &candidates) else { return false };
-        tracing::warn!(fitness = ?local, "handing leadership to a fitter manager");
+        let Fitness { has_responsive_disk, has_free_space, has_agreed_clock } = local;
+        tracing::warn!(
+            has_responsive_disk,
+            has_free_space,
+            has_agreed_clock,
+            "handing leadership to a fitter manager"
+        );
         leadership::hand_over(&self.raft, Some(next)).await;
         true
     }
@@ -636,5 +646,6 @@ impl Consensus {
         if let Err(failed) = self.raft.try_shutdown().await {
             tracing::warn!(error = %failed, "raft did not shut down cleanly");
         }
+        self.store.write_committed().await;
     }
 }

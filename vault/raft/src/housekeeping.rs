@@ -90,6 +90,7 @@ pub(super) async fn run_housekeeping(house: Housekeeping) {
     let mut due = unapplied > SNAPSHOT_EVERY_BYTES;
     loop {
         ticks.tick().await;
+        log.write_committed().await;
         let appended = log.appended_bytes();
         let every = snapshot_every(views.borrow().state.memory_bytes());
         let more = (every - SNAPSHOT_EVERY_BYTES) / segment_bytes;

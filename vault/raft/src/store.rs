@@ -7,6 +7,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
@@ -26,6 +27,9 @@ const READ_BYTES_MAX: usize = 2 << 20;
 /// The size of the in-memory cache of recent entries, which replication and the state machine will
 /// need soon.
 const CACHE_BYTES: usize = 4 << 20;
+
+/// How long to wait for the commit index to reach the disk.
+const COMMITTED_FLUSH_WAIT: Duration = Duration::from_millis(400);
 
 /// An error from decoding a log entry.
 #[derive(Debug, thiserror::Error)]
@@ -123,6 +127,24 @@ impl LogStore {
     pub(super) fn committed(&self) -> Option<LogId> {
         let cache = self.0.cache.lock();
         cache.committed.max(cache.purged)
+    }
+
+    /// Writes the commit index if no entry has carried it to disk. After a restart, a conflict with
+    /// the leader is noticed only up to the stored index.
+    pub(super) async fn write_committed(&self) {
+        let (sender, flushed) = tokio::sync::oneshot::channel::<()>();
+        {
+            let mut cache = self.0.cache.lock();
+            let Some(committed) = cache.committed.filter(|_| cache.committed_unwritten) else {
+                return;
+            };
+            cache.committed_unwritten = false;
+            let records = vec![Record::Committed(position(&committed))];
+            let done = Box::new(move |_| drop(sender));
+            self.0.writer.submit(Submission { records, done: Some(done) });
+        }
+        // Do not wait for a stalled disk.
+        tokio::time::timeout(COMMITTED_FLUSH_WAIT, flushed).await.ok();
     }
 
     /// Returns the total size of the entries appended by this process.
@@ -235,8 +257,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Keeps the commit index in memory and writes it with the next entry. The stored index is
-    /// allowed to lag behind, so it is not worth an extra flush.
+    /// Keeps the commit index in memory and writes it with the next entry, or in
+    /// `write_committed`. It is not worth a flush of its own for every commit.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let mut cache = self.0.cache.lock();
         cache.committed = committed;

@@ -18,6 +18,17 @@ fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
 }
 
+/// Starts two stopped managers several times, so that their term is higher than the third one's.
+fn elect_several_times(managers: [&WatchedNode<'_>; 2]) {
+    for round in 0..4 {
+        if round > 0 {
+            managers.iter().for_each(|manager| manager.kill());
+        }
+        managers.iter().for_each(|manager| manager.restart(&[]));
+        wait_for_write(managers[0].node);
+    }
+}
+
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn manager_stops_when_a_restored_disk_loses_its_writes() {
@@ -42,14 +53,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
     witness.signal(Signal::STOP);
     restored.kill();
     restored.node.restore_disk(&copy);
-    // Hold several elections, so that the new leader's term is higher than the witness's.
-    for _ in 0..3 {
-        [restored, absent].iter().for_each(|manager| manager.restart(&[]));
-        wait_for_write(restored.node);
-        [restored, absent].iter().for_each(|manager| manager.kill());
-    }
-    [restored, absent].iter().for_each(|manager| manager.restart(&[]));
-    wait_for_write(restored.node);
+    elect_several_times([restored, absent]);
     let processes = witness.daemon.borrow().as_ref().unwrap().family();
     witness.signal(Signal::CONT);
 
@@ -86,6 +90,26 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
     absent.node.coffer(&["node", "promote", &witness_id]).succeeded();
     wait_until_cleared(STOPPED, &[witness, restored, absent]);
     assert!(has_secret(witness.node, "lost"));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn restarted_manager_notices_the_loss_of_its_last_write() {
+    let nodes = nodes::<3>();
+    let all = form(&nodes, &[]);
+    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    nodes.iter().for_each(wait_for_write);
+    restored.kill();
+    let copy = restored.node.copy_disk();
+    absent.kill();
+    restored.restart(&[]);
+    witness.node.secret("lost", b"value");
+    witness.end();
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    elect_several_times([restored, absent]);
+    witness.restart(&[]);
+    wait_until("the witness stops", || witness.reports(Warning::of("has stopped serving")));
 }
 
 /// Only debug builds have the planted bug that makes one manager's state differ.
