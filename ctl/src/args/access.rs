@@ -266,6 +266,11 @@ enum ParseAccessArgError {
 }
 
 impl EndArgs {
+    /// Returns whether the expiry depends on the current time.
+    pub(crate) fn is_relative(self) -> bool {
+        self.lasts_ns.is_some()
+    }
+
     /// Returns the expiry in Unix nanoseconds (0 means never), or `None` if neither flag was
     /// passed.
     pub(crate) fn resolve(self, now_ns: i64) -> Option<i64> {

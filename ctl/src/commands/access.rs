@@ -16,6 +16,7 @@ use std::io::{self, IsTerminal as _};
 
 use coffer_core::access::{Kind, Names, Verb};
 
+use crate::args::EndArgs;
 use crate::args::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
 };
@@ -24,7 +25,7 @@ use crate::commands::each;
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
-use crate::{clock, human, out};
+use crate::{human, out};
 
 /// A client-side error from an access command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +49,7 @@ pub(crate) async fn run(choice: &HostSelection, command: AccessCommand) -> Resul
         AccessCommand::Invite(args) => invite(host, args).await,
         AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
-            let until = end.resolve(clock::now_ns()).unwrap_or(0);
+            let until = expiry(host, end).await?.unwrap_or(0);
             let needs_confirmation = binding.names.is_all() && !yes && io::stdin().is_terminal();
             grant(host, &binding_of(&binding, until), dry_run, needs_confirmation).await
         }
@@ -74,11 +75,19 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
     client::binding(&args.subject, args.role, &args.names, until)
 }
 
+/// Resolves `--for` or `--until`. A duration counts from the cluster's time, so that a wrong clock on
+/// this machine cannot extend it.
+async fn expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failure> {
+    let now_ns =
+        if end.is_relative() { Client::connect(host).await?.who_am_i().await?.now } else { 0 };
+    Ok(end.resolve(now_ns))
+}
+
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, format, name } = args;
     let needs_confirmation =
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    let until = end.resolve(clock::now_ns()).unwrap_or(0);
+    let until = expiry(host, end).await?.unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
         Some(binding) => format!("{name} is {}.", display::role_over_names(binding)),
@@ -222,7 +231,7 @@ async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
 async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
     let change = IdentityChange {
         name: args.name.to_string(),
-        until: args.end.resolve(clock::now_ns()),
+        until: expiry(host, args.end).await?,
         add_user: args.add_user.unwrap_or_default(),
         remove_login: args.rm_login.unwrap_or_default(),
         ..IdentityChange::default()

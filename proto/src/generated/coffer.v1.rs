@@ -105,6 +105,9 @@ pub struct WhoAmIResponse {
     /// The version of the responding daemon.
     #[prost(string, tag = "11")]
     pub version: ::prost::alloc::string::String,
+    /// The cluster's time, from which a client computes an expiry.
+    #[prost(int64, tag = "12")]
+    pub now: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RateLimit {
@@ -1341,6 +1344,9 @@ pub struct TimeResponse {
     pub revived: ::prost::alloc::vec::Vec<RevivedCredential>,
     #[prost(uint64, tag = "7")]
     pub revived_count: u64,
+    /// How much earlier every credential would expire, because no recorded jump explains that much.
+    #[prost(uint64, tag = "8")]
+    pub shortened_secs: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevivedCredential {

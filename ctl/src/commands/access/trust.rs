@@ -100,7 +100,7 @@ fn shared_rights(known: &Subject) -> String {
 
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
-    let until = args.end.resolve(clock::now_ns()).unwrap_or(0);
+    let until = super::expiry(host, args.end).await?.unwrap_or(0);
     let (added, rights) =
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
@@ -164,7 +164,7 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
     // like any other expiry that is too far away.
     let until =
-        args.end.resolve(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
+        super::expiry(host, args.end).await?.map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, method).await?;

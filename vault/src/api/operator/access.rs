@@ -94,6 +94,7 @@ impl Access for Daemon {
             identity_until: identity.map_or(0, |one| end_to(one.until)),
             cluster_id: manager.membership().cluster.to_string(),
             limits: limits.collect(),
+            now: nanos(manager.now()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }))
     }
