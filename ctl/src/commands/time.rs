@@ -27,7 +27,7 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut time = client.time(None).await?;
     if args.set_back && time.is_ahead {
-        out::progress(format_args!("{}\n{}", summary(&time), revived(&time)))?;
+        out::progress(format_args!("{}\n{}", summary(&time), effects(&time)))?;
         if !args.yes {
             if !io::stdin().is_terminal() {
                 return Err(SetBackError::ConfirmationRequired.into());
@@ -55,7 +55,7 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     }
     out::line(summary(&time))?;
     if time.is_ahead {
-        out::line(format_args!("\n{}", revived(&time)))?;
+        out::line(format_args!("\n{}", effects(&time)))?;
     }
     Ok(())
 }
@@ -77,6 +77,17 @@ fn summary(time: &TimeResponse) -> String {
         }
     };
     format!("Cluster  {}{lead}\nClocks   {}\nHold     {hold}", date(time.now), date(time.clocks))
+}
+
+fn effects(time: &TimeResponse) -> String {
+    if time.shortened_secs == 0 {
+        return revived(time);
+    }
+    format!(
+        "{}\nEvery token, session and temporary role will expire {} before its current date, and some may stop\nworking. If the clocks are wrong rather than the cluster, correct them instead.",
+        revived(time),
+        approximate(time.shortened_secs)
+    )
 }
 
 fn revived(time: &TimeResponse) -> String {
@@ -103,6 +114,7 @@ fn document(time: &TimeResponse) -> serde_json::Value {
         "ClusterTime": date(time.now), "Clocks": date(time.clocks), "IsAhead": time.is_ahead,
         "HoldSince": time.hold_since.map(date), "HoldLeftSecs": time.hold_left_secs,
         "Revived": revived.collect::<Vec<_>>(), "RevivedCount": time.revived_count,
+        "ShortenedSecs": time.shortened_secs,
     })
 }
 

@@ -35,7 +35,7 @@ pub struct TimeHistory {
     /// Whether the cluster's time was ahead of the median clock at the last tick.
     pub is_ahead: bool,
     pub hold: Option<Hold>,
-    /// The jumps and outages of the latest hold, oldest first. They are kept after it ends.
+    /// The latest jumps and outages, oldest first.
     pub gaps: Vec<Gap>,
 }
 
@@ -62,8 +62,11 @@ pub struct Gap {
 pub(crate) struct Rewind {
     pub from: Timestamp,
     pub to: Timestamp,
-    /// The first gap that is being undone, if the gaps explain the difference.
+    /// The first gap that is being undone.
     gap: Option<Gap>,
+    /// The part of the difference that no gap explains. Any credential may have been issued after
+    /// such a jump, so all of them lose this much.
+    pub unexplained_ns: u64,
 }
 
 impl TimeHistory {
@@ -86,9 +89,7 @@ impl TimeHistory {
     /// Starts or restarts the hold after a gap.
     pub(crate) fn record_gap(&mut self, gap: Gap) {
         let since = self.hold.map_or(gap.from, |hold| hold.since);
-        if self.hold.is_none() {
-            self.gaps.clear();
-        } else if self.gaps.len() >= GAPS_KEPT {
+        if self.gaps.len() >= GAPS_KEPT {
             self.gaps.remove(0);
         }
         self.gaps.push(gap);
@@ -104,18 +105,24 @@ impl TimeHistory {
         self.count_running_time(0);
     }
 
-    /// Starts a new era at `to`. A hold stays if a real outage accounts for part of the gap.
-    pub(crate) fn begin_era(&mut self, to: Timestamp) {
+    /// Starts a new era. If a gap is undone only in part, the rest of it stays, and so does its
+    /// hold. `unmoved` are the expiries that were set before that gap.
+    pub(crate) fn begin_era(&mut self, to: Timestamp, unmoved: OrdSet<Timestamp>) {
+        let mut gaps = std::mem::take(&mut self.gaps);
+        gaps.retain(|gap| to.since(gap.from) > HOLD_NS);
+        if let Some(gap) = gaps.last_mut().filter(|gap| gap.to > to) {
+            *gap = Gap { from: gap.from, to, earlier_expiries: unmoved };
+        }
         let hold = self.hold.filter(|hold| hold.left_ns > 0 && to.since(hold.since) > HOLD_NS);
-        *self = Self { era: self.era.saturating_add(1), is_ahead: false, hold, gaps: Vec::new() };
+        *self = Self { era: self.era.saturating_add(1), is_ahead: false, hold, gaps };
     }
 
     pub(crate) fn rewind(&self, from: Timestamp, to: Timestamp) -> Rewind {
         // A gap that ends before the right time was a real outage.
         let mut undone = self.gaps.iter().filter(|gap| gap.to > to);
         let lengths = undone.clone().map(|gap| gap.to.since(gap.from));
-        let is_explained = lengths.fold(HOLD_NS, u64::saturating_add) >= from.since(to);
-        Rewind { from, to, gap: undone.next().filter(|_| is_explained).cloned() }
+        let unexplained_ns = lengths.fold(from.since(to), u64::saturating_sub);
+        Rewind { from, to, gap: undone.next().cloned(), unexplained_ns }
     }
 }
 
@@ -127,9 +134,13 @@ impl Rewind {
             _ if until == FOREVER => until,
             // It had ended before the gap, perhaps by a logout, and must not come back.
             Some(gap) if until <= gap.from => until.min(self.to),
-            Some(gap) if until < gap.to || gap.earlier_expiries.contains(&until) => until,
+            _ if self.predates_gap(until) => until.minus(self.unexplained_ns),
             Some(_) | None => until.minus(self.from.since(self.to)),
         }
+    }
+
+    pub(crate) fn predates_gap(&self, until: Timestamp) -> bool {
+        self.gap.as_ref().is_some_and(|gap| until < gap.to || gap.earlier_expiries.contains(&until))
     }
 
     /// Moves the time of an event that would otherwise lie in the future.

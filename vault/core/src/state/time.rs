@@ -30,6 +30,8 @@ pub struct Revived {
     /// The description and the expiry of up to `REVIVED_LISTED_MAX` of them.
     pub listed: Vec<(String, Timestamp)>,
     pub count: u64,
+    /// How much earlier even the credentials from before the jump would expire.
+    pub shortened_ns: u64,
 }
 
 impl From<TimeChange> for Action {
@@ -83,7 +85,7 @@ impl State {
     /// Lists the expired credentials that would work again if the time went from `now` back to `to`.
     pub fn revived_at(&self, now: Timestamp, to: Timestamp) -> Revived {
         let rewind = self.time.rewind(now, to);
-        let mut revived = Revived::default();
+        let mut revived = Revived { shortened_ns: rewind.unexplained_ns, ..Revived::default() };
         self.clone().map_expiries(&mut |until, description| {
             let moved = rewind.expiry(until);
             if until <= now && moved > to {
@@ -199,7 +201,12 @@ impl State {
 
     fn set_back(&mut self, to: Timestamp) {
         let rewind = self.time.rewind(self.clock, to);
-        self.map_expiries(&mut |until, _| rewind.expiry(until));
+        let mut unmoved = OrdSet::new();
+        self.map_expiries(&mut |until, _| {
+            let moved = rewind.expiry(until);
+            unmoved.extend((moved >= to && rewind.predates_gap(until)).then_some(moved));
+            moved
+        });
         self.rewind_cluster(&rewind);
         self.rewind_workloads(&rewind);
         Arc::make_mut(&mut self.acme).limit_order_expiries(to.secs().saturating_add(ORDER_SECS));
@@ -212,7 +219,7 @@ impl State {
             let secret = rewound(&deleted.secret, &rewind);
             self.trash.insert(DeletedSecret { secret, driver: deleted.driver.clone() });
         }
-        self.time.begin_era(to);
+        self.time.begin_era(to, unmoved);
         self.clock = to;
         self.workload_index = self.index;
         self.delivery_index = self.index;

@@ -34,7 +34,7 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
     let times = manager.times();
     let median = times.median.ok_or(TimeError::ClocksUnknown)?;
     let is_ahead = times.lead_ns() > Some(CLOCK_WRONG_NS);
-    let Revived { listed, count } = if is_ahead {
+    let Revived { listed, count, shortened_ns } = if is_ahead {
         view.on_other_thread(move |state| state.revived_at(times.stamp, median)).await
     } else {
         Revived::default()
@@ -52,5 +52,6 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
         hold_left_secs: hold.map_or(0, |hold| hold.left_ns / 1_000_000_000),
         revived: revived.collect(),
         revived_count: count,
+        shortened_secs: shortened_ns / 1_000_000_000,
     })
 }

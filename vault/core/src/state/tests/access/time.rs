@@ -134,6 +134,40 @@ fn setting_back_tells_an_outage_from_a_later_jump() {
 }
 
 #[test]
+fn setting_back_in_two_steps_or_after_two_holds_keeps_expiries() {
+    for is_in_two_steps in [true, false] {
+        let mut world = shop();
+        world.add_token("short", "short", 30 * DAY);
+        world.add_token("long", "long", 80 * DAY);
+        let right_time = world.later(10);
+        world.tick(100 * DAY, 0);
+        if is_in_two_steps {
+            world.set_back(right_time.plus(50 * DAY * SECOND));
+        } else {
+            world.root([TimeChange::EndHold.into()]);
+            world.tick(100 * DAY, 0);
+        }
+        world.set_back(right_time);
+        world.now = world.later(79 * DAY);
+        assert_eq!(["short", "long"].map(|secret| world.accepts_token(secret)), [false, true]);
+    }
+}
+
+#[test]
+fn short_jump_before_a_long_one_extends_no_credential() {
+    let mut world = shop();
+    let right_time = world.now;
+    world.tick(20 * HOUR, 0);
+    world.add_token("late", "late", HOUR);
+    world.tick(100 * DAY, 0);
+    assert_eq!(world.state.revived_at(world.now, right_time).shortened_ns, 20 * HOUR * SECOND);
+    world.set_back(right_time);
+    assert!(world.accepts_token("late"));
+    world.now = world.later(HOUR);
+    assert!(!world.accepts_token("late"));
+}
+
+#[test]
 fn setting_back_a_short_jump_extends_no_credential() {
     let mut world = shop();
     let right_time = world.now;
