@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::NodeId;
+use coffer_core::limits::NODE_RENEW_CHECK_INTERVAL;
 use coffer_core::limits::{
     HEALTH_READ_TIMEOUT, RENEW_CHECK_INTERVAL, RENEW_RETRY, SESSION_RETRY_FIRST,
 };
@@ -433,18 +434,17 @@ pub async fn keep_managers(worker: &Worker) {
 /// Renews the certificate whenever a renewal is due or requested. Never returns.
 pub async fn keep_certificate(worker: &Worker) {
     let draw = u32::from_le_bytes(entropy::random());
+    let seconds_left = || {
+        let Ok(claim) = worker.claim() else { return 0 };
+        // If the managers accept the certificate, it is valid, and this node's clock is behind.
+        let earliest_secs = if worker.seen().through.is_some() { claim.not_before_secs } else { 0 };
+        let now_secs = clock::now().secs().max(earliest_secs);
+        coffer_pki::renewal::due(&claim, draw, now_secs).saturating_sub(now_secs)
+    };
     loop {
-        let now_secs = clock::now().secs();
-        let due =
-            worker.claim().map_or(0, |claim| coffer_pki::renewal::due(&claim, draw, now_secs));
-        let left = Duration::from_secs(due.saturating_sub(now_secs));
-        let is_wanted = if left.is_zero() {
-            true
-        } else {
-            let wanted = worker.wants_renewal.notified();
-            timeout(left.min(RENEW_CHECK_INTERVAL), wanted).await.is_ok()
-        };
-        if !is_wanted {
+        let left = Duration::from_secs(seconds_left());
+        let request = worker.wants_renewal.notified();
+        if !left.is_zero() && timeout(left.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err() {
             continue;
         }
         if let Err(error) = worker.renew().await {
@@ -453,6 +453,9 @@ pub async fn keep_certificate(worker: &Worker) {
             // Retry by requesting another renewal.
             sleep(RENEW_RETRY).await;
             worker.wants_renewal.notify_one();
+        } else if seconds_left() == 0 {
+            tracing::warn!("this worker's new certificate is already due: check its clock");
+            timeout(RENEW_CHECK_INTERVAL, worker.wants_renewal.notified()).await.ok();
         }
     }
 }

@@ -530,6 +530,8 @@ pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
 /// The longest interval between checks for certificate renewal. One long timer would be unreliable,
 /// because clocks get adjusted and machines sleep.
 pub const RENEW_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+/// The same for a node's own certificate, without which workers lose their sessions.
+pub const NODE_RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before retrying a certificate renewal that failed or had to be postponed.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
 /// The maximum clock offset, in either direction, between a joining node and the manager it

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::limits::{RENEW_CHECK_INTERVAL, RENEW_RETRY};
+use coffer_core::limits::{NODE_RENEW_CHECK_INTERVAL, RENEW_RETRY};
 use coffer_core::state::State;
 use coffer_os::entropy;
 use coffer_raft::View;
@@ -54,7 +54,7 @@ async fn renew_if_due(manager: &Arc<Manager>, draw: u32) -> Result<Duration, Ren
     let now_secs = manager.wall_time().secs();
     let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw, now_secs);
     if now_secs < due_secs {
-        return Ok(Duration::from_secs(due_secs - now_secs).min(RENEW_CHECK_INTERVAL));
+        return Ok(Duration::from_secs(due_secs - now_secs).min(NODE_RENEW_CHECK_INTERVAL));
     }
     // Do not trust the local clock before the others are known.
     if manager.times().median.is_some() {

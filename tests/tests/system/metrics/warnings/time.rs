@@ -152,13 +152,13 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     wait_for_warning(HOLD, &watched);
     assert!(run(node, "swarm join-token ls").contains("expired"));
     wait_until("the task has a future certificate", || task_has_valid_certificate() == Some(false));
-    // A restart makes this manager renew its certificate with the wrong date.
-    all[1].kill();
-    all[1].restart(&[]);
     wait_until("the manager has renewed", || {
         fs::read_to_string(nodes[1].scratch().path("cofferd.err"))
             .unwrap()
             .contains("has a new certificate")
+    });
+    wait_until("the worker has renewed", || {
+        worker.daemon.borrow().as_ref().unwrap().log().contains("has a new certificate")
     });
     wait_for_write(node);
     run(node, "swarm join-token create --role manager --ttl 1h");
@@ -234,4 +234,18 @@ fn outage_deletes_nothing_until_the_hold_ends() {
     wait_until_cleared(HOLD, &[&manager]);
     wait_until("the trash is purged", || !run(node, "secret ls --deleted").contains("removed"));
     wait_until("a round has run", || run(node, "secret versions db").lines().count() > 2);
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn clock_of_the_client_does_not_extend_a_token() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    let line = "access token create app --addr 127.0.0.1:1 --for 2h --format json";
+    let mut create = node.coffer_command(&line.split(' ').collect::<Vec<_>>());
+    create.envs(faketime::environment(&node));
+    faketime::step(&node, 100 * DAY);
+    let token: Value = serde_json::from_slice(&create.output().unwrap().stdout).unwrap();
+    let tomorrow = clock::now().plus(Timestamp::from_secs(86_400).nanos()).to_second();
+    assert!(token["ExpiresAt"].as_str().unwrap() < tomorrow.as_str());
 }
