@@ -273,7 +273,7 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             true,
             format!(
-                "the disk of manager {name} is nearly full: only {} MiB is free, so changes are rejected",
+                "the disk of manager {name} is nearly full: only {} MiB is free, so it rejects changes",
                 facts.disk_free >> 20
             ),
             "free up space on the state directory's file system; changes resume automatically",

@@ -456,7 +456,10 @@ impl Manager {
         context: RequestContext,
         action: Action,
     ) -> Result<Changed, CallError> {
-        self.require_room()?;
+        // A follower's own changes, such as its tasks' statuses, must not hold up the cluster.
+        if context.actor.is_some() || *self.consensus.leads().borrow() {
+            self.require_room()?;
+        }
         // The feature level never decreases, so checking against a stale view is safe.
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;

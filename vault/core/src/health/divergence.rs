@@ -23,7 +23,7 @@ pub(super) fn conflict(facts: &Facts, all: &mut Vec<Warning>) {
         true,
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
-            "{}. If no manager has a leader, keep one manager's data instead, with coffer swarm init --force-new-cluster",
+            "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer swarm init --force-new-cluster",
             repair(name)
         ),
         Topic::on("log-conflict", name),
@@ -60,7 +60,7 @@ pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             true,
             format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
-            "run coffer backup save --stale on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
+            "run coffer backup save --stale -r RECIPIENT FILE on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
             Topic::of("states-differ"),
         ));
     }
@@ -68,6 +68,6 @@ pub(super) fn states(facts: &Facts, all: &mut Vec<Warning>) {
 
 fn repair(name: &str) -> String {
     format!(
-        "first save its data: on {name}, run coffer backup save --stale. On another manager, recover lost values from that file with coffer backup restore --only NAME. Then replace its data: coffer node demote {name}, and coffer node promote {name}"
+        "first save its data: on {name}, run coffer backup save --stale -r RECIPIENT FILE. On another manager, recover lost values from that file with coffer backup restore --only NAME. Then replace its data: coffer node demote {name}, and coffer node promote {name}"
     )
 }

@@ -84,7 +84,11 @@ fn leader_with_a_full_disk_hands_over_if_another_has_room() {
     }
     fs::remove_file(&ballasts[other]).unwrap();
     wait_until("the other manager leads", || leader(&nodes.each_ref()) == other);
-    nodes[other].coffer(&["service", "create", "--name", "app", "--", "sleep", "1000"]).succeeded();
+    let create = "service create -d --name app --mode global -- sleep 1000";
+    nodes[other].coffer(&create.split(' ').collect::<Vec<_>>()).assert_ok();
+    wait_until("tasks run on both managers", || {
+        nodes[other].coffer(&["service", "ls"]).stdout.contains("2/2")
+    });
     for node in &nodes {
         assert!(
             Command::new("umount").arg("--lazy").arg(node.state_dir()).status().unwrap().success()
