@@ -197,3 +197,11 @@ fn join_all(nodes: &[Node]) {
         coffer_tests::cluster::voters(&nodes[0]) == nodes.len()
     });
 }
+
+/// Waits for the hold that follows a jump in time, and ends it.
+#[track_caller]
+fn end_hold(node: &Node) {
+    wait_until("the hold has begun and can be ended", || {
+        node.coffer(&["swarm", "time", "--end-hold"]).stdout.contains("The hold has ended")
+    });
+}

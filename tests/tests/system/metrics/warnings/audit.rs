@@ -15,7 +15,7 @@ use coffer_tests::cluster::id;
 use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, faketime, wait_until};
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, end_hold, form, wait_for_warning, wait_until_cleared};
 
 const LOSS: &str = "the audit log '{log}' of manager";
 const SINK: &str = "the audit {sink} of manager";
@@ -40,6 +40,7 @@ fn go_to_day(all: &[WatchedNode<'_>], day: i64) {
     all.iter().for_each(WatchedNode::kill);
     all.iter().for_each(|one| faketime::step(one.node, day * 86_400));
     all.iter().for_each(|one| one.restart(&[]));
+    end_hold(all[0].node);
 }
 
 /// Opens a stopped manager's audit log with its disk key.
@@ -90,6 +91,11 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
         create(honest, &format!("day-{day}"));
         wait_until("the heads are published", || coffer(other, "audit checkpoint").code == Some(0));
     }
+    wait_until("old records have expired on every manager", || {
+        nodes
+            .iter()
+            .all(|node| coffer(node, "audit verify").stdout.matches("were dropped").count() >= 3)
+    });
     let verified = coffer(other, "audit verify").assert_ok();
     assert!(verified.contains("were dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
     let late = coffer(honest, &follow);

@@ -6,7 +6,7 @@ use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, faketime, wait_until};
 use rustix::process::Signal;
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, end_hold, form, wait_for_warning, wait_until_cleared};
 use crate::access::people::words;
 
 const DAY: i64 = 86_400;
@@ -68,7 +68,10 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     let (roots, cas) = (run(&node, "cert roots"), run(&node, "cert ca --format json"));
     faketime::step(&node, 200 * DAY);
     wait_until("the signing CA is renewed", || run(&node, "cert ca --format json") != cas);
-    assert_eq!([run(&node, "cert roots"), run(&node, "cert ls -a -q")], [roots, String::new()]);
+    assert_ne!(run(&node, "cert ls -a -q"), "", "the hold keeps expired certificates");
+    end_hold(&node);
+    wait_until("expired certificates are dropped", || run(&node, "cert ls -a -q").is_empty());
+    assert_eq!(run(&node, "cert roots"), roots);
 
     faketime::step(&node, 3_600 * DAY);
     wait_for_warning(EXPIRING, &[&one]);
