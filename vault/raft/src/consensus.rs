@@ -231,8 +231,8 @@ impl Consensus {
             events,
             torn,
             disk,
-            store,
             log,
+            store,
         })
     }
 
@@ -499,11 +499,10 @@ impl Consensus {
             let leads_for = self.leader_since.elapsed_millis();
             for member in &mut raft_status.members {
                 member.silent_millis.get_or_insert(leads_for);
-                if member.raft_id != *self.raft.node_id()
-                    && member.matched < Some(raft_status.last_index)
-                {
-                    member.stuck_millis = self.peers.followers.stuck_millis(member.raft_id);
-                }
+                let is_behind = member.raft_id != *self.raft.node_id()
+                    && member.matched < Some(raft_status.last_index);
+                member.stuck_millis =
+                    is_behind.then(|| self.peers.followers.stuck_millis(member.raft_id)).flatten();
             }
         }
         raft_status

@@ -60,12 +60,13 @@ impl Daemon {
         // Do not hold a reference to the manager while sleeping, because this may be the manager
         // that is being demoted.
         while !self.has_role(&change)? {
-            if Instant::now() >= deadline {
+            let is_late = Instant::now() >= deadline;
+            if is_late {
                 let left = self.time_left_to_copy(change.id).await;
                 deadline = last_deadline.min(Instant::now() + left);
-                if Instant::now() >= deadline && !self.has_role(&change)? {
-                    return Err(self.unfinished(change).await.into());
-                }
+            }
+            if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
+                return Err(self.unfinished(change).await.into());
             }
             sleep(CHECK_EVERY).await;
         }

@@ -1,5 +1,5 @@
-//! The faults injected during a run. None of them damages a disk, so the cluster must survive them
-//! all.
+//! The faults injected between and during commands. None of them damages a disk, so the cluster
+//! must survive them all.
 
 use std::thread;
 use std::time::Duration;

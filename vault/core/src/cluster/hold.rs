@@ -100,7 +100,7 @@ impl TimeHistory {
     pub(crate) fn record_lead(&mut self, now: Timestamp, lead_ns: u64) {
         self.is_ahead = lead_ns > CLOCK_WRONG_NS;
         if lead_ns > HOLD_NS {
-            self.hold.get_or_insert(Hold { since: now.minus(lead_ns), left_ns: 0 });
+            self.hold.get_or_insert_with(|| Hold { since: now.minus(lead_ns), left_ns: 0 });
         }
         self.count_running_time(0);
     }

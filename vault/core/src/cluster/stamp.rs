@@ -126,7 +126,7 @@ impl Stamper {
         if clocks.len().is_multiple_of(2) {
             clocks.insert(clocks.partition_point(|clock| *clock < stamp), stamp);
         }
-        let median = reached.and(clocks.get(clocks.len() / 2)).copied();
+        let median = clocks.get(clocks.len() / 2).copied().filter(|_| reached.is_some());
         let outvoting = median.filter(|median| median.distance(local.wall) > CLOCK_WRONG_NS);
         Times {
             era: self.era,

@@ -88,11 +88,10 @@ impl State {
         let mut revived = Revived { shortened_ns: rewind.unexplained_ns, ..Revived::default() };
         self.clone().map_expiries(&mut |until, description| {
             let moved = rewind.expiry(until);
-            if until <= now && moved > to {
-                revived.count = revived.count.saturating_add(1);
-                if revived.listed.len() < REVIVED_LISTED_MAX {
-                    revived.listed.push((description.to_string(), moved));
-                }
+            let is_revived = until <= now && moved > to;
+            revived.count = revived.count.saturating_add(is_revived.into());
+            if is_revived && revived.listed.len() < REVIVED_LISTED_MAX {
+                revived.listed.push((description.to_string(), moved));
             }
             until
         });

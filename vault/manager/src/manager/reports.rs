@@ -21,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of requesting a manager's report.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "there is one per manager, and most are reports")]
 pub enum PeerReport {
     Report(Report),
     /// The peer responds to a probe but does not accept this manager as a member.

@@ -11,7 +11,8 @@ use coffer_os::entropy;
 use coffer_os::simulation::blocking_or_never;
 use coffer_pki::key::KeyDocument;
 use coffer_pki::workload::{
-    CaPlan, Crl, Imported, KeyType, NewKey, Serial, Summary, create_root, import, request_ca,
+    CaPlan, Crl, Imported, KeyType, NewKey, Revocation, Serial, Summary, create_root, import,
+    request_ca,
 };
 use coffer_raft::Freshness;
 
@@ -232,8 +233,7 @@ impl Manager {
             let mut lists = Vec::new();
             for (id, path, key) in signers {
                 let mut revoked: Vec<_> = state.workload().records.revoked_by(id).collect();
-                // The cluster's time may have been ahead, and some clients ignore a future date.
-                revoked.iter_mut().for_each(|entry| entry.at_secs = entry.at_secs.min(now.secs()));
+                backdate(&mut revoked, now);
                 // The time serves as the CRL number, because it also increases across a restore.
                 lists.push((
                     id,
@@ -271,6 +271,14 @@ fn require_renewable(
     Err(invalid(format!(
         "this CA could not renew the certificate of {holder}: {why}. Change that service's --cert first"
     )).into())
+}
+
+/// Moves revocations to `now` at the latest. The cluster's time may have been ahead, and some clients
+/// ignore a future date.
+fn backdate(revocations: &mut [Revocation], now: Timestamp) {
+    for revocation in revocations {
+        revocation.at_secs = revocation.at_secs.min(now.secs());
+    }
 }
 
 fn can_sign(state: &State, ca: &Ca, now: Timestamp) -> bool {
