@@ -18,14 +18,14 @@ const CONSISTENCY_BUGS: [BugCase; 2] = [
     // times as long, because it times out waiting for all managers to make progress.
     (
         "acknowledged-before-flush",
-        1,
+        12,
         &["old version of key ", "stale: ", "log reversion", "exits with 70"],
     ),
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
 const MEMBERSHIP_BUGS: [BugCase; 3] = [
-    ("demoted-voter-rejected", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
-    ("peer-key-used-too-early", 1, &["accept no writes", "unsettled: "]),
+    ("demoted-voter-rejected", 7, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
+    ("peer-key-used-too-early", 12, &["accept no writes", "unsettled: "]),
     ("desired-role-treated-as-actual", 1, &["still has its disks", "accept no writes"]),
 ];
 const STATE_BUGS: [BugCase; 5] = [
@@ -33,8 +33,8 @@ const STATE_BUGS: [BugCase; 5] = [
     ("snapshot-omits-newest", 1, &["is gone"]),
     ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
     // openraft detects the leader from an old term and shuts down, which stops that manager.
-    ("vote-lost-at-restart", 1, &["exits with 70", "panicked"]),
-    ("epoch-lost-at-restart", 1, &["this node's keyring does not have"]),
+    ("vote-lost-at-restart", 13, &["exits with 70", "panicked"]),
+    ("epoch-lost-at-restart", 3, &["this node's keyring does not have"]),
 ];
 
 #[test]

@@ -211,6 +211,10 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     invariant_no_follower_introduces_a_key(world);
     invariant_a_repeated_request_acts_once(world);
     is_sound()?;
+    // No planted bug needs the remaining phases, and the search for them runs many seeds.
+    if std::env::var_os("COFFER_PLANTED").is_some() {
+        return Some(());
+    }
     clocks::check(world);
     is_sound()?;
     restores::check(world);
