@@ -7,10 +7,10 @@ use std::process::Command;
 
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::root::{RootPlan, issue_root};
-use coffer_tests::cluster::nodes;
-use coffer_tests::{Node, faketime, wait_until};
+use coffer_tests::cluster::{join, nodes, token};
+use coffer_tests::{Authority, Node, faketime, wait_until};
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, wait_for_warning, wait_until_cleared};
 
 const DAY: i64 = 86_400;
 
@@ -18,13 +18,17 @@ const DAY: i64 = 86_400;
 #[ignore = "needs libfaketime: run .ci/run"]
 fn two_managers_warn_about_their_count_and_clock_skew() {
     let nodes = faketime::nodes::<2>();
-    let all = form(&nodes, &[]);
-    let watched = [&all[0], &all[1]];
+    let all = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
+    let authority = Authority::start();
+    let external_ca = format!("{},cacert={}", authority.spec("sign"), authority.root().display());
+    nodes[0].coffer(&["swarm", "init", "--external-ca", &external_ca]).succeeded();
+    join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).assert_ok();
+    let watched = all.each_ref();
     wait_for_warning("two managers are no safer than one", &watched);
     faketime::step(&nodes[1], 20);
     wait_for_warning("the clocks of managers", &watched);
-    // Managers check their certificate's age only once an hour, so they do not renew it before the
-    // warning appears.
+    // Without their CA, the managers cannot renew their certificates.
+    drop(authority);
     nodes.iter().for_each(|node| faketime::step(node, 80 * DAY));
     wait_until_cleared("the clocks of managers", &watched);
     wait_for_warning("the certificate of manager {name} expires in {}", &watched);
