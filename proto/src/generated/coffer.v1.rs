@@ -7732,7 +7732,7 @@ pub struct RaftVote {
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RaftVoteRequest {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<RaftVote>,
@@ -7744,6 +7744,9 @@ pub struct RaftVoteRequest {
     /// Set if the leader requested this election to transfer leadership.
     #[prost(bool, tag = "4")]
     pub is_leadership_transfer: bool,
+    /// The first and the last entry of each of the latest leaders in the candidate's log.
+    #[prost(message, repeated, tag = "5")]
+    pub term_bounds: ::prost::alloc::vec::Vec<super::stored::v1::LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftVoteResponse {
@@ -7776,6 +7779,9 @@ pub struct RaftAppendRequest {
     /// follower flushes it before accepting the entries.
     #[prost(message, repeated, tag = "5")]
     pub keys: ::prost::alloc::vec::Vec<DataKey>,
+    /// The timestamp of the command in the previous entry, if the leader has it in memory.
+    #[prost(fixed64, optional, tag = "6")]
+    pub previous_stamp_ns: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {

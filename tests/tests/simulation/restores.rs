@@ -1,5 +1,5 @@
 //! Restores managers' disks from old copies, so that a majority forgets an acknowledged write. No
-//! Raft can keep that write, but the managers that still serve afterward must agree.
+//! Raft can keep that write, but a majority must keep serving, and all that serve must agree.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub fn check(world: &mut World<'_>) {
     let copy = |node: &usize| lock(&stage().machines[*node].disk).after_kill();
     let copies: Vec<_> = restored.iter().map(copy).collect();
     absent.iter().for_each(|node| faults::stop(world, *node));
-    write(world, || Some(restored[0]), "lost");
+    write(world, &restored[..1], "lost");
 
     stage().nodes().for_each(|node| faults::stop(world, node));
     for (node, copy) in restored.iter().zip(copies) {
@@ -31,34 +31,23 @@ pub fn check(world: &mut World<'_>) {
     absent.iter().chain(restored).for_each(|node| faults::start(world, *node));
     if !once_in(4) {
         for round in 0..=below(3) {
-            write(world, || Some(restored[0]), &format!("replacement-{round}"));
+            write(world, &restored[..1], &format!("replacement-{round}"));
         }
     }
     stage().nodes().for_each(|node| faults::start(world, node));
     world.pass(Duration::from_secs(3));
-    // A witness with the highest term may win the election. Then it is the others that must stop,
-    // and there may be no majority left to serve.
-    let has_stopped = |node: &usize| {
-        stage().manager(*node).is_some_and(|manager| manager.consensus().conflict_index().is_some())
-    };
-    let serving = || managers.iter().copied().filter(|node| !has_stopped(node)).collect::<Vec<_>>();
-    let has_majority = || 2 * serving().len() > managers.len();
-    write(world, || pick(&serving()).filter(|_| has_majority()), "last");
-    if !has_majority() {
-        return;
-    }
+    write(world, &managers, "last");
     world.must("the serving managers agree", RECOVERED_WITHIN, || {
         managers.iter().all(|node| stage().manager(*node).is_some()) && all_applied_the_same()
     });
     invariant_states_are_equal();
 }
 
-/// Creates a config through the manager that `choose` returns, and tries again until there is a
-/// leader or no manager to choose.
-fn write(world: &mut World<'_>, choose: impl Fn() -> Option<usize>, name: &str) {
+/// Creates a config through one of `managers`, and tries again until there is a leader.
+fn write(world: &mut World<'_>, managers: &[usize], name: &str) {
     let deadline = world.sim.elapsed() + RECOVERED_WITHIN;
     while world.sim.elapsed() < deadline {
-        let Some(node) = choose() else { return };
+        let node = pick(managers).expect("the scenario has managers");
         let draft = clients::draft(&format!("{name}-{}", stage().moment()));
         let creation = call(node, 5_000, async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;

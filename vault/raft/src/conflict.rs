@@ -7,6 +7,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use coffer_core::time::Timestamp;
 use coffer_os::simulation;
 use coffer_storage::folder::{self, Folder};
 use openraft::{Raft, RaftLogReader};
@@ -15,7 +16,7 @@ use tonic::Status;
 use crate::codec::{decode_payload, encode_payload};
 use crate::machine::Machine;
 use crate::store::LogStore;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, Types, Vote, stamp};
 
 /// The file that records a conflict. It holds the last committed index, in decimal.
 pub(crate) const CONFLICT_FILE: &str = "conflict";
@@ -31,6 +32,8 @@ pub(crate) struct Conflict {
 pub(crate) struct LeaderLog<'a> {
     pub vote: Vote,
     pub ids: &'a [Option<LogId>],
+    /// The ID and the timestamp of the command before `entries`.
+    pub previous: Option<(LogId, Timestamp)>,
     pub entries: &'a [Entry],
 }
 
@@ -62,7 +65,8 @@ impl Conflict {
         log: &LogStore,
         leader: LeaderLog<'_>,
     ) -> Result<(), Status> {
-        if !log.committed().is_none_or(|committed| leader.plainly_continues(committed))
+        let continues = log.committed().is_none_or(|committed| leader.plainly_continues(committed));
+        if (!continues || leader.reuses_ids(log))
             && let Some(committed) = Box::pin(leader.contradicted(raft, log)).await
         {
             self.record(raft, committed.index()).await;
@@ -88,7 +92,39 @@ impl Conflict {
     }
 }
 
-impl LeaderLog<'_> {
+/// Refuses a candidate whose log contradicts what this manager has committed.
+///
+/// Raft compares only the last entries. The manager that kept the lost changes could therefore win,
+/// and then the working majority would have to stop. This check delays no other election, because a
+/// candidate that lacks a committed entry cannot win one.
+pub(crate) async fn check_candidate(
+    raft: &Raft<Types, Machine>,
+    term_bounds: Vec<LogId>,
+) -> Result<(), Status> {
+    let compared = raft.with_raft_state(move |state| {
+        state.local_committed().is_some_and(|committed| {
+            term_bounds.iter().any(|id| contradicts(*id, *committed, state.log_ids.get(id.index())))
+        })
+    });
+    if compared.await.unwrap_or(false) {
+        return Err(Status::failed_precondition("the candidate's log lacks committed entries"));
+    }
+    Ok(())
+}
+
+impl<'a> LeaderLog<'a> {
+    pub(crate) fn of_ids(vote: Vote, ids: &'a [Option<LogId>]) -> Self {
+        Self { vote, ids, previous: None, entries: &[] }
+    }
+
+    /// Returns whether the leader has another command under the ID of a cached one. A restored
+    /// manager can be elected in the same term twice, and Raft then takes the two logs to be equal.
+    pub(crate) fn reuses_ids(&self, log: &LogStore) -> bool {
+        let sent = self.entries.iter().filter_map(|entry| Some((entry.log_id, stamp(entry)?)));
+        let mut stamps = self.previous.into_iter().chain(sent);
+        stamps.any(|(id, sent)| log.stamp_of(id).is_some_and(|local| local != sent))
+    }
+
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
         self.ids.iter().flatten().copied().chain(self.entries.iter().map(|entry| entry.log_id))
     }
@@ -111,11 +147,13 @@ impl LeaderLog<'_> {
             Some((committed, ids.iter().any(differs)))
         });
         let (committed, has_other_id) = compared.await.ok()??;
-        (has_other_id || self.has_other_payload(committed, log.clone()).await).then_some(committed)
+        let differs = has_other_id
+            || self.reuses_ids(log)
+            || self.has_other_payload(committed, log.clone()).await;
+        differs.then_some(committed)
     }
 
-    /// Compares the entries themselves, because a restored manager can be elected in the same term
-    /// twice, and then gives the same IDs to other entries.
+    /// Finds reused IDs among the committed entries, including those that are only on disk.
     async fn has_other_payload(&self, committed: LogId, mut log: LogStore) -> bool {
         let Some((first, last)) = self.entries.first().zip(self.entries.last()) else {
             return false;

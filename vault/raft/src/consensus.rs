@@ -182,6 +182,8 @@ impl Consensus {
             keys: Arc::clone(&keys),
             conflict: Arc::clone(&conflict),
             followers: Followers::default(),
+            views: views.clone(),
+            log: log.clone(),
         };
         let raft = Raft::new(start.raft_id, config, Network(peers.clone()), log.clone(), machine);
         let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;

@@ -1,5 +1,5 @@
-//! Computes digests of the state at the log entries that ask for one, so that managers can compare
-//! them. A digest is computed from a view on another thread, while entries continue to be applied.
+//! Computes digests of the state at the log entries that request one, so that managers can compare
+//! them. A digest is computed from a view on another thread, while Raft applies further entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What this manager knows about the others beyond Raft's metrics: whether replication to them makes
-//! progress, and how well they could lead.
+//! Tracks the other managers beyond Raft's metrics: whether replication to them makes progress, and
+//! how well they could lead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

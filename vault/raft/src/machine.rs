@@ -52,8 +52,8 @@ const TERM_STARTS_KEPT: usize = 256;
 pub struct View {
     pub state: State,
     pub(super) applied: Option<LogId>,
-    /// The first entry of each of the latest leaders. With these, a manager that receives a snapshot
-    /// can tell whether it continues that manager's own log.
+    /// The first entry of each of the latest leaders. With these, another manager can tell whether a
+    /// snapshot or a candidate continues its own log.
     pub(super) term_starts: Arc<Vec<LogId>>,
     pub(super) membership: StoredMembership,
 }
@@ -246,6 +246,15 @@ impl View {
     /// Returns the index of the last applied entry, including Raft's internal entries.
     pub fn applied_index(&self) -> u64 {
         self.applied.as_ref().map_or(0, |id| id.index())
+    }
+
+    /// Returns the first and the last applied entry of each of the latest leaders.
+    pub(crate) fn term_bounds(&self) -> Vec<LogId> {
+        let ends = self.term_starts.iter().zip(self.term_starts.iter().skip(1));
+        let ends = ends.map(|(start, next)| {
+            LogId::new(*start.committed_leader_id(), next.index().saturating_sub(1))
+        });
+        self.term_starts.iter().copied().chain(ends).chain(self.applied).collect()
     }
 
     /// Runs slow work on a blocking thread, so that it does not delay Raft.

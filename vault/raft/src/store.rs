@@ -11,6 +11,7 @@ use std::time::Duration;
 
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
+use coffer_core::time::Timestamp;
 use coffer_os::simulation;
 use coffer_storage::log::{self, LogReader, LogWriter, Record, Recovered, Submission};
 use coffer_storage::watch::Pulse;
@@ -20,7 +21,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::codec::{CodecError, decode_payload, encode_payload};
-use super::types::{Entry, LogId, Types, Vote, log_id, position};
+use super::types::{Entry, LogId, Types, Vote, log_id, position, stamp};
 
 /// The maximum size of the entries returned by one read. A single larger entry is still returned.
 const READ_BYTES_MAX: usize = 2 << 20;
@@ -127,6 +128,23 @@ impl LogStore {
     pub(super) fn committed(&self) -> Option<LogId> {
         let cache = self.0.cache.lock();
         cache.committed.max(cache.purged)
+    }
+
+    /// Returns the first and the last entry of each leader among the cached entries after `index`.
+    pub(super) fn term_bounds_after(&self, index: u64) -> Vec<LogId> {
+        let cache = self.0.cache.lock();
+        let ids = cache.entries.iter().map(|cached| cached.entry.log_id);
+        let ids: Vec<_> = ids.filter(|id| id.index() > index).collect();
+        let terms = ids.chunk_by(|id, next| id.committed_leader_id() == next.committed_leader_id());
+        terms.flat_map(|term| term.first().into_iter().chain(term.last())).copied().collect()
+    }
+
+    /// Returns the timestamp of the command with this ID, if it is cached.
+    pub(super) fn stamp_of(&self, id: LogId) -> Option<Timestamp> {
+        let cache = self.0.cache.lock();
+        let offset = id.index().checked_sub(cache.entries.front()?.entry.log_id.index())?;
+        let cached = cache.entries.get(usize::try_from(offset).ok()?)?;
+        stamp(&cached.entry).filter(|_| cached.entry.log_id == id)
     }
 
     /// Writes the commit index if no entry has carried it to disk. After a restart, a conflict with

@@ -31,18 +31,19 @@ use coffer_storage::watch::DiskTimeouts;
 use coffer_testkit::TestFolder;
 use coffer_tls::Dialer;
 use openraft::entry::RaftEntry;
-use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
 use tokio::time::timeout;
 
 use super::adopt::{ViewReader, adopt};
 use super::codec::tests::{create_cluster, sealed};
+use super::conflict::LeaderLog;
 use super::consensus::{Consensus, ConsensusOptions, ProposeError};
 use super::machine::{ApplyEffects, Machine, SnapshotContext, SnapshotFile};
 use super::members::MemberChange;
 use super::store::LogStore;
-use super::types::{Entry, Payload, Proposal, Types, log_id};
+use super::types::{Entry, Payload, Proposal, Types, Vote, log_id};
 
 /// A builder that creates an empty log and state machine in a new directory.
 struct EmptyStoreBuilder;
@@ -97,6 +98,35 @@ fn command(action: Action) -> Command {
 fn entry(index: u64, action: Action) -> Entry {
     let id = log_id(Position { term: 1, node: 1, index });
     Entry::new(id, Payload::Normal(Proposal(Arc::new(command(action)))))
+}
+
+#[test]
+fn term_bounds_include_the_last_entry_of_each_leader() {
+    let id = |term, index| log_id(Position { term, node: 1, index });
+    let folder = coffer_testkit::folder();
+    let (_log, machine) = stores(&folder).unwrap();
+    for log_id in [id(1, 1), id(1, 2), id(1, 3), id(4, 4), id(4, 5), id(4, 6)] {
+        let entry = Entry { log_id, payload: Payload::Blank };
+        machine.apply_one(entry, &mut ApplyEffects::default());
+    }
+    let mut bounds = machine.views().borrow().term_bounds();
+    bounds.sort();
+    assert_eq!(bounds, [id(1, 1), id(1, 3), id(4, 4), id(4, 6)]);
+}
+
+#[tokio::test]
+async fn reused_log_id_is_recognized_by_its_timestamp() {
+    let folder = coffer_testkit::folder();
+    let (mut log, _machine) = stores(&folder).unwrap();
+    let stored = entry(0, Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
+    let id = stored.log_id;
+    log.blocking_append([stored]).await.unwrap();
+    let other_term = log_id(Position { term: 2, node: 1, index: 0 });
+    for (id, stamp_ns, expected) in [(id, 0, false), (id, 7, true), (other_term, 7, false)] {
+        let previous = Some((id, Timestamp::from_nanos(stamp_ns)));
+        let leader = LeaderLog { previous, ..LeaderLog::of_ids(Vote::new(2, 1), &[]) };
+        assert_eq!(leader.reuses_ids(&log), expected, "{id} {stamp_ns}");
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
+use coffer_core::time::Timestamp;
 use coffer_storage::log::Position;
 
 /// A command in the Raft log. `Debug` and `Display` print only the word "command", never its
@@ -98,4 +99,12 @@ pub(super) fn position(id: &LogId) -> Position {
 pub(super) fn log_id(position: Position) -> LogId {
     let leader = LeaderId { term: position.term, node_id: position.node };
     LogId::new(leader, position.index)
+}
+
+/// Returns the timestamp of an entry's command, or `None` for Raft's internal entries.
+pub(super) fn stamp(entry: &Entry) -> Option<Timestamp> {
+    match &entry.payload {
+        Payload::Normal(proposal) => Some(proposal.0.at),
+        Payload::Blank | Payload::Membership(_) => None,
+    }
 }

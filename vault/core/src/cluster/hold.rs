@@ -1,4 +1,4 @@
-//! What the cluster remembers about jumps in its time.
+//! The record of jumps in the cluster's time.
 //!
 //! All clocks can be wrong together, so a long jump cannot be told from a long outage. After either,
 //! expired credentials are refused, but a hold keeps anything from being deleted because of its age.

@@ -23,6 +23,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -33,8 +34,9 @@ use super::wire;
 use crate::codec::{self, CodecError};
 use crate::conflict::Conflict;
 use crate::followers::Followers;
-use crate::machine::{Snapshot, SnapshotFile};
-use crate::types::{Member, Types, Vote};
+use crate::machine::{Snapshot, SnapshotFile, View};
+use crate::store::LogStore;
+use crate::types::{LogId, Member, Types, Vote};
 
 /// The delay before retrying replication to an unreachable manager.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -49,6 +51,8 @@ pub(crate) struct Peers {
     pub keys: Arc<Keys>,
     pub conflict: Arc<Conflict>,
     pub followers: Followers,
+    pub views: watch::Receiver<View>,
+    pub log: LogStore,
 }
 
 type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
@@ -82,6 +86,12 @@ impl Peers {
         let channel = self.dialer.channel(&member.node_id, lane);
         let client = RaftClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         Ok(client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
+    }
+
+    /// Outlines this manager's log, so that voters can compare it with what they have committed.
+    fn term_bounds(&self) -> Vec<LogId> {
+        let view = self.views.borrow().clone();
+        [view.term_bounds(), self.log.term_bounds_after(view.applied_index())].concat()
     }
 
     /// Forwards a command to the leader.
@@ -193,7 +203,7 @@ impl Peer {
         option: RPCOption,
     ) -> AppendRpcResult {
         let mut client = self.client(self.lane)?;
-        let message = wire::append_to(&request);
+        let message = wire::append_to(&request, &self.peers.log);
         let call = client.heartbeat(self.peers.own.request(self.target, message));
         let answer = with_rpc_timeout(option, call).await?;
         wire::appended_from(answer).map_err(|error| decode_error(&error))
@@ -206,7 +216,7 @@ impl Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::vote_request_to(&request, is_pre_vote);
+        let message = wire::vote_request_to(&request, is_pre_vote, &self.peers.term_bounds());
         let call = client.vote(self.peers.own.request(self.target, message));
         let answer = with_rpc_timeout(option, call).await?;
         wire::vote_response_from(answer).map_err(|error| decode_error(&error))
@@ -257,9 +267,11 @@ impl RaftNetworkV2<Types> for Peer {
                 return Ok(beats.boxed());
             }
             let mut client = peer.client(Lane::Log)?;
-            let (keys, mut last_ring) = (Arc::clone(&peer.peers.keys), Weak::new());
+            let keys = Arc::clone(&peer.peers.keys);
+            let log = peer.peers.log.clone();
+            let mut last_ring = Weak::new();
             let messages = input.map(move |request| {
-                with_new_keys(wire::append_to(&request), &keys, &mut last_ring)
+                with_new_keys(wire::append_to(&request, &log), &keys, &mut last_ring)
             });
             let call = client.append(peer.peers.own.request(peer.target, messages));
             let answers = call.await.map_err(|status| failed(&status))?.into_inner();

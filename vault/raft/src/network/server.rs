@@ -10,6 +10,7 @@ use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
 use coffer_core::node::KeyPin;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
+use coffer_core::time::Timestamp;
 use coffer_os::clock::Stamps;
 use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
@@ -33,7 +34,7 @@ use super::last_event::LastEventTime;
 use super::wire;
 use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
-use crate::conflict::{Conflict, LeaderLog};
+use crate::conflict::{self, Conflict, LeaderLog};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::store::LogStore;
 use crate::types::{Proposal, Types};
@@ -140,9 +141,11 @@ impl RpcHandler {
         request: v1::RaftAppendRequest,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.leader_contact.record();
+        let previous_stamp = request.previous_stamp_ns.map(Timestamp::from_nanos);
         let append = wire::append_from(request).map_err(decode_error)?;
+        let previous = append.prev_log_id.zip(previous_stamp);
         let ids = &[append.prev_log_id, append.leader_commit];
-        let leader = LeaderLog { vote: append.vote, ids, entries: &append.entries };
+        let leader = LeaderLog { vote: append.vote, ids, previous, entries: &append.entries };
         self.conflict.check(&self.raft, &self.log, leader).await?;
         Ok(append)
     }
@@ -208,6 +211,8 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let message = request.into_inner();
+        let term_bounds = message.term_bounds.iter().copied().map(wire::id_from).collect();
+        conflict::check_candidate(&self.raft, term_bounds).await?;
         let is_pre_vote = message.is_pre_vote;
         let current = self.raft.server_metrics().borrow_watched().vote;
         let asked = wire::vote_request_from(message, current).map_err(decode_error)?;
@@ -255,7 +260,7 @@ impl RaftCalls for RpcHandler {
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
         let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
-        self.conflict.check(&self.raft, &self.log, LeaderLog { vote, ids, entries: &[] }).await?;
+        self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, ids)).await?;
         self.take_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
         incoming.fill(&mut pieces, &self.copy_progress).await?;
@@ -265,10 +270,8 @@ impl RaftCalls for RpcHandler {
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
-        let ids: Vec<_> = view.term_starts.iter().copied().map(Some).collect();
-        self.conflict
-            .check(&self.raft, &self.log, LeaderLog { vote, ids: &ids, entries: &[] })
-            .await?;
+        let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
+        self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, &ids)).await?;
         let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
         let file =
             SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };

@@ -1,6 +1,7 @@
 //! Converts Raft messages between openraft's types and protobuf, validating incoming ones.
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
+use coffer_core::time::Timestamp;
 use coffer_proto::{stored, v1};
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::log::Position;
@@ -13,6 +14,7 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::codec::{self, CodecError, decode_payload, encode_payload};
+use crate::store::LogStore;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position};
 
 pub fn data_keys_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
@@ -56,12 +58,14 @@ fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
 pub(super) fn vote_request_to(
     request: &VoteRequest<Types>,
     is_pre_vote: bool,
+    term_bounds: &[LogId],
 ) -> v1::RaftVoteRequest {
     v1::RaftVoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(id_to),
         is_pre_vote,
         is_leadership_transfer: request.leadership_transfer_from.is_some(),
+        term_bounds: term_bounds.iter().map(id_to).collect(),
     }
 }
 
@@ -95,7 +99,10 @@ pub(super) fn vote_response_from(
     Ok(VoteResponse::new(vote_from(response.vote)?, last, response.granted))
 }
 
-pub(super) fn append_to(request: &AppendEntriesRequest<Types>) -> v1::RaftAppendRequest {
+pub(super) fn append_to(
+    request: &AppendEntriesRequest<Types>,
+    log: &LogStore,
+) -> v1::RaftAppendRequest {
     let entry = |entry: &Entry| v1::RaftEntry {
         id: Some(id_to(&entry.log_id)),
         payload: encode_payload(&entry.payload).into(),
@@ -106,6 +113,10 @@ pub(super) fn append_to(request: &AppendEntriesRequest<Types>) -> v1::RaftAppend
         entries: request.entries.iter().map(entry).collect(),
         committed: request.leader_commit.as_ref().map(id_to),
         keys: Vec::new(),
+        previous_stamp_ns: request
+            .prev_log_id
+            .and_then(|id| log.stamp_of(id))
+            .map(Timestamp::nanos),
     }
 }
 
@@ -207,7 +218,8 @@ mod tests {
         ] {
             let mut request = VoteRequest::<Types>::new(Vote::new(5, 3), None);
             request.leadership_transfer_from = sent;
-            let received = vote_request_from(vote_request_to(&request, false), current).unwrap();
+            let received =
+                vote_request_from(vote_request_to(&request, false, &[]), current).unwrap();
             assert_eq!(received.leadership_transfer_from, expected, "{sent:?} to {current}");
         }
     }

@@ -1,12 +1,13 @@
 //! Tests managers whose data differs from the others', or that cannot receive it.
 
 use std::fs;
+use std::time::Duration;
 
 use coffer_tests::Node;
 use coffer_tests::cluster::{
-    has_session, id, leader, listed, nodes, status, voters, wait_for_write,
+    has_session, id, join, leader, listed, nodes, status, token, voters, wait_for_write,
 };
-use coffer_tests::wait::wait_until;
+use coffer_tests::wait::{holds_for, wait_until};
 use coffer_tests::warnings::Warning;
 use rustix::process::Signal;
 
@@ -18,7 +19,7 @@ fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
 }
 
-/// Starts two stopped managers several times, so that their term is higher than the third one's.
+/// Starts two stopped managers several times, so that their term is higher than the third manager's.
 fn elect_several_times(managers: [&WatchedNode<'_>; 2]) {
     for round in 0..4 {
         if round > 0 {
@@ -112,6 +113,69 @@ fn restarted_manager_notices_the_loss_of_its_last_write() {
     wait_until("the witness stops", || witness.reports(Warning::of("has stopped serving")));
 }
 
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_with_lost_writes_cannot_win_an_election() {
+    let nodes = nodes::<3>();
+    let all = form(&nodes, &[]);
+    let [witness, restored, absent] = [&all[0], &all[1], &all[2]];
+    nodes.iter().for_each(wait_for_write);
+    all.iter().for_each(WatchedNode::kill);
+    let copy = restored.node.copy_disk();
+    elect_several_times([witness, restored]);
+    witness.node.secret("lost", b"value");
+    witness.end();
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    absent.restart(&[]);
+    wait_for_write(absent.node);
+    absent.node.secret("replacement", b"value");
+    restored.end();
+
+    // The witness's last entry has the higher term, so Raft alone would elect it.
+    witness.restart(&[]);
+    holds_for("no manager stops", Duration::from_secs(5), || {
+        !absent.reports(Warning::of("has stopped serving"))
+    });
+    restored.restart(&[]);
+    wait_until("the witness stops", || witness.reports(Warning::of("has stopped serving")));
+    wait_for_write(absent.node);
+    assert!(has_secret(absent.node, "replacement") && has_secret(restored.node, "replacement"));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn forced_recovery_and_rejoining_cause_no_conflict() {
+    let nodes = nodes::<3>();
+    let all = form(&nodes, &[]);
+    let [forced, ahead, other] = [&all[0], &all[1], &all[2]];
+    nodes.iter().for_each(wait_for_write);
+    forced.kill();
+    wait_for_write(ahead.node);
+    ahead.node.secret("lost", b"value");
+    ahead.end();
+    other.end();
+    forced.restart(&[]);
+    forced.node.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).succeeded();
+    forced.node.secret("replacement", b"value");
+
+    // The old managers have committed other entries at the same indexes.
+    ahead.restart(&[]);
+    wait_for_warning("the other managers continued without this one", &[ahead]);
+    assert!(!ahead.reports(Warning::of("has stopped serving")));
+    other.restart(&[]);
+    for manager in [ahead, other] {
+        manager.node.coffer(&["swarm", "leave", "--force"]).succeeded();
+        join(manager.node, forced.node, &token(forced.node, "manager")).assert_ok();
+    }
+    for manager in &all {
+        wait_for_write(manager.node);
+        assert!(has_secret(manager.node, "replacement") && !has_secret(manager.node, "lost"));
+        assert!(!manager.reports(Warning::of("has stopped serving")));
+    }
+}
+
 /// Only debug builds have the planted bug that makes one manager's state differ.
 #[cfg(debug_assertions)]
 #[test]
@@ -150,8 +214,8 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     wait_until("the node is down", || listed(&nodes[0], &restored_id) == "Down");
     nodes[0].coffer(&["node", "rm", &restored_id]).succeeded();
     restored.node.coffer(&["swarm", "leave", "--force"]).succeeded();
-    let token = coffer_tests::cluster::token(&nodes[0], "manager");
-    coffer_tests::cluster::join(restored.node, &nodes[0], &token).assert_ok();
+    let token = token(&nodes[0], "manager");
+    join(restored.node, &nodes[0], &token).assert_ok();
     assert_eq!(voters(&nodes[0]), 3);
 }
 
