@@ -100,9 +100,10 @@ impl Node {
         Self { program: Some((program, environment.iter().map(own).collect())), ..self }
     }
 
-    /// Adds environment variables for the default daemon binary.
-    pub fn with_environment(self, environment: Vec<(String, String)>) -> Self {
-        Self { program: Some((binaries::cofferd(), environment)), ..self }
+    /// Adds environment variables for the daemon.
+    pub fn with_environment(mut self, environment: Vec<(String, String)>) -> Self {
+        self.program.get_or_insert_with(|| (binaries::cofferd(), Vec::new())).1.extend(environment);
+        self
     }
 
     /// Sets whether the daemon may panic. By default, a panic fails the test.

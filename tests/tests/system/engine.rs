@@ -1,5 +1,6 @@
 //! Tests an unmodified Docker Engine as a worker for managers that run `cofferd`.
 
+mod accidents;
 mod client;
 pub(crate) mod consumers;
 mod failures;
