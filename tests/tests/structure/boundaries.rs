@@ -30,8 +30,8 @@ const EDGES: &[&str] = &[
     "vault/raft/src/network/",
     "vault/runner/",
     "vault/service-spec/",
-    "vault/src/api.rs",
-    "vault/src/api/",
+    "vault/daemon/src/api.rs",
+    "vault/daemon/src/api/",
 ];
 
 /// The directory of the structure tests. They are exempt from these rules, because they must
@@ -100,7 +100,7 @@ fn nix_is_used_only_for_calls_that_rustix_lacks() {
     let allowed = [
         "vault/os/src/address.rs",
         "vault/agent/src/volumes/observer.rs",
-        "vault/src/api/dns/datagram.rs",
+        "vault/daemon/src/api/dns/datagram.rs",
     ];
     let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
     let named = named.into_iter().filter(|line| !line.contains("unix::"));

@@ -68,8 +68,9 @@ fn every_served_service_has_a_listed_proto_file() {
             .filter_map(|part| Some(part.split(after).next()?.replace('_', "").to_lowercase()))
             .collect()
     };
-    let on_socket = between(&read("vault/src/api/dispatch.rs"), "answer!(", "_server::");
-    let on_port = between(&read("vault/src/api/node_port.rs"), ".add_service(service!(", "Server,");
+    let on_socket = between(&read("vault/daemon/src/api/dispatch.rs"), "answer!(", "_server::");
+    let on_port =
+        between(&read("vault/daemon/src/api/node_port.rs"), ".add_service(service!(", "Server,");
     let served: BTreeSet<_> = on_socket.union(&on_port).cloned().collect();
     assert_eq!(served.len(), described.matches("\nservice ").count(), "{served:?}");
     for service in served {

@@ -21,7 +21,7 @@ const LAYERS: &[&[&str]] = &[
     &["vault/raft"],
     &["vault/manager"],
     &["vault/agent"],
-    &["vault"],
+    &["vault/daemon"],
 ];
 
 /// The two packages that do no I/O, read no clock and draw no randomness.

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use coffer_consul::dns::{Catalog, Transport, respond};
+use coffer_compat_consul::dns::{Catalog, Transport, respond};
 
 /// A catalog in which a service has two instances for each byte of its name.
 struct Everything;

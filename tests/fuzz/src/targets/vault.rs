@@ -49,13 +49,14 @@ fn send(method: &str, path: &[u8], body: &[u8]) -> Option<String> {
         .header("content-type", format!("application/{kind}"))
         .body(Body::from(body.to_vec()))
         .ok()?;
-    let is_public = coffer_vault::is_public(request.uri().path());
+    let is_public = coffer_compat_vault::is_public(request.uri().path());
     let cluster = tower::service_fn(move |call: Request<tonic::body::Body>| {
         let rule = Call::from_path(call.uri().path()).map(Call::who);
         assert_eq!(rule == Some(CallRule::Login), is_public, "{}", call.uri());
         ready(Ok(Status::unavailable("no leader").into_http()))
     });
-    let response = finish(coffer_vault::respond(coffer_vault::Channel::new(cluster), request));
+    let response =
+        finish(coffer_compat_vault::respond(coffer_compat_vault::Channel::new(cluster), request));
     let status = response.status();
     assert!(!status.is_redirection() && ![404, 500].contains(&status.as_u16()), "{status}");
     let bytes = finish(to_bytes(response.into_body(), 16 << 10)).expect("errors are short");

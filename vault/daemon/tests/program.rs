@@ -3,7 +3,7 @@
 /// Returns the names of the planted bugs (`docs/notes/faults.md`), read from the file that defines
 /// them.
 fn bugs() -> impl Iterator<Item = &'static str> {
-    let lines = include_str!("../core/src/planted.rs").lines();
+    let lines = include_str!("../../core/src/planted.rs").lines();
     lines.filter_map(|line| line.trim().strip_prefix("(Self::")?.split('"').nth(1))
 }
 

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_consul::dns::{self, Catalog, QUERY_BYTES_MAX, Transport};
+use coffer_compat_consul::dns::{self, Catalog, QUERY_BYTES_MAX, Transport};
 use coffer_core::node::connection_slots::Share;
 use coffer_core::state::State;
 use coffer_os::entropy;

@@ -1,5 +1,5 @@
 //! Connects Vault's HTTP API to the gate. This module determines who sent each request and limits
-//! the memory that it uses, and the `coffer-vault` crate translates it into calls.
+//! the memory that it uses, and the `coffer-compat-vault` crate translates it into calls.
 //! Consul's API has the same tokens and limits, so it uses this server with another `Adapter`.
 
 use std::convert::Infallible;
@@ -45,15 +45,15 @@ pub(super) struct Adapter {
     pub name: &'static str,
     /// Returns whether a path needs no token.
     pub is_public: fn(&str) -> bool,
-    pub respond: fn(coffer_vault::Channel, Request<Body>) -> BoxFuture<'static, Response>,
+    pub respond: fn(coffer_compat_vault::Channel, Request<Body>) -> BoxFuture<'static, Response>,
     pub error: fn(&Status) -> Response,
 }
 
 const VAULT: Adapter = Adapter {
     name: "Vault",
-    is_public: coffer_vault::is_public,
-    respond: |channel, request| Box::pin(coffer_vault::respond(channel, request)),
-    error: coffer_vault::error,
+    is_public: coffer_compat_vault::is_public,
+    respond: |channel, request| Box::pin(coffer_compat_vault::respond(channel, request)),
+    error: coffer_compat_vault::error,
 };
 
 /// The server for Vault's API, shared by the socket and the API port.
@@ -83,7 +83,7 @@ impl VaultServer {
     /// Returns the sender of a request, and removes its token. A token replaces the credentials of
     /// the connection, even if it is invalid or has fewer rights.
     pub(super) async fn identify(&self, head: &mut Parts, of: &Peer) -> Result<Peer, Status> {
-        let token = coffer_vault::take_token(&mut head.headers);
+        let token = coffer_compat_vault::take_token(&mut head.headers);
         let address = of.address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         if (self.adapter.is_public)(head.uri.path()) {
             return Ok(Peer::remote(Proof::Anonymous, of.counted_as, address));
@@ -108,7 +108,7 @@ impl VaultServer {
         }
         match (rights.identity(), rights.require_login_from(address)) {
             (Some(identity), Ok(())) => {
-                coffer_vault::attach_token(&mut head.extensions, token);
+                coffer_compat_vault::attach_token(&mut head.extensions, token);
                 Ok(with_token(of, key, LimitKey::Identity(identity.id), address))
             }
             (Some(_), Err(refused)) => Err(self.refuse(&rights, address, &refused.text)),
@@ -164,7 +164,7 @@ impl VaultServer {
             call
         });
         let (channel, request) =
-            (coffer_vault::Channel::new(calls), Request::from_parts(head, body));
+            (coffer_compat_vault::Channel::new(calls), Request::from_parts(head, body));
         self.meter(key, (self.adapter.respond)(channel, request).await).await
     }
 
@@ -179,7 +179,7 @@ impl VaultServer {
         }
         let is_anonymous = sender.proof == Some(Proof::Anonymous);
         let limit =
-            if is_anonymous { public::BODY_BYTES_MAX } else { coffer_vault::BODY_BYTES_MAX };
+            if is_anonymous { public::BODY_BYTES_MAX } else { coffer_compat_vault::BODY_BYTES_MAX };
         let too_large = || {
             Status::out_of_range(format!(
                 "http: request body too large: the limit is {limit} bytes"
@@ -222,7 +222,7 @@ impl VaultServer {
     }
 
     /// Returns the handler for a connection that also serves Docker's API.
-    pub(super) fn handler(self: Arc<Self>, peer: Peer) -> coffer_docker::VaultApi {
+    pub(super) fn handler(self: Arc<Self>, peer: Peer) -> coffer_compat_docker::VaultApi {
         Arc::new(move |request| {
             let (server, peer) = (Arc::clone(&self), peer.clone());
             Box::pin(async move {

@@ -45,8 +45,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 const CONSUL: Adapter = Adapter {
     name: "Consul",
     is_public: |_| false,
-    respond: |channel, request| coffer_consul::respond(channel, request).boxed(),
-    error: coffer_consul::error,
+    respond: |channel, request| coffer_compat_consul::respond(channel, request).boxed(),
+    error: coffer_compat_consul::error,
 };
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -111,7 +111,7 @@ impl ConsulServer {
         payer: &Payer,
     ) -> Response {
         let (mut head, body) = request.into_parts();
-        coffer_consul::normalize_token(&mut head);
+        coffer_compat_consul::normalize_token(&mut head);
         let peer = Peer::remote(Proof::Anonymous, from.into(), from);
         let sender = if lacks_tls {
             Err(Status::invalid_argument(NEEDS_TLS))

@@ -1,6 +1,6 @@
 //! The gRPC API that `coffer` calls, served on the Unix socket and on the API port. Each method
 //! converts the request, delegates the work, and converts the result. Docker's and Vault's clients
-//! reach the same methods through the `coffer-docker` and `coffer-vault` crates.
+//! reach the same methods through the `coffer-compat-docker` and `coffer-compat-vault` crates.
 
 mod acme;
 mod admission;
@@ -34,7 +34,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use coffer_docker::{Backend, Calls, Engine, NodeState, Protect};
+use coffer_compat_docker::{Backend, Calls, Engine, NodeState, Protect};
 use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
@@ -145,7 +145,7 @@ fn docker(
         let backend = Backend { calls, node_state, engine, random, quota, lists, protect, vault };
         let serving = async move {
             tokio::select! {
-                () = coffer_docker::serve(connection, backend) => {}
+                () = coffer_compat_docker::serve(connection, backend) => {}
                 () = other_end.gone() => {}
             }
         };

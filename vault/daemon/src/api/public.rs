@@ -149,7 +149,7 @@ impl PublicServer {
         payer.switch_to(address.into()).await;
         if head.uri.path().starts_with("//v1/") {
             let text = "the path starts with two slashes: remove the one at the end of VAULT_ADDR";
-            return coffer_vault::error(&Status::invalid_argument(text));
+            return coffer_compat_vault::error(&Status::invalid_argument(text));
         }
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
