@@ -10,7 +10,7 @@ use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::{Class, VersionLimit};
-use coffer_core::state::request::RequestId;
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
 

@@ -15,8 +15,8 @@ use coffer_core::node::manager_list::ListedManager;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::command::{Command, Outcome};
-use coffer_core::state::request::RequestId;
 use coffer_os::clock::Stamps;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;

@@ -1,5 +1,10 @@
 //! Applies access control actions: policy changes, API root changes and value reads.
 
+pub(super) mod authorize;
+pub(super) mod effects;
+pub(super) mod policy_file;
+pub(super) mod required_rights;
+
 use std::sync::Arc;
 
 use super::{State, no_version, not_found};

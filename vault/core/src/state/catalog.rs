@@ -1,5 +1,7 @@
 //! Computes the catalog from tasks and registrations, and maintains its index.
 
+pub(super) mod registrations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

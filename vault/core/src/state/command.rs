@@ -1,8 +1,12 @@
 //! The commands stored in the log, and their outcomes.
 
 mod action;
+pub(super) mod cost;
 mod forwarding;
+pub mod growth;
 mod outcome;
+pub mod outcome_cache;
+pub mod refusal_label;
 
 use std::net::IpAddr;
 use std::sync::Arc;

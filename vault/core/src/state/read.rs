@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::secret::driver::Driver;
 use crate::secret::{Class, Versioned};
 use crate::service::Service;
-use crate::state::request::Requests;
+use crate::state::command::outcome_cache::Requests;
 use crate::state::table::Table;
 use crate::time::Timestamp;
 use crate::workload::Workload;

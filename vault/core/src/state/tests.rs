@@ -14,11 +14,11 @@ use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::tests::{grant, granting, spec};
 use crate::service::{Grant, ServiceSpec};
+use crate::state::command::outcome_cache::RequestId;
 use crate::state::command::{
     Action, ClusterAction, DestroyVersion, KeysAction, NewObject, NewVersion, RaiseLevel, Refusal,
     Resealed, SealedAt, SecretAction, ServiceAction, UpdateObject,
 };
-use crate::state::request::RequestId;
 
 #[cfg(debug_assertions)]
 mod access;

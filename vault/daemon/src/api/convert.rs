@@ -16,7 +16,7 @@ use coffer_core::service::TaskSpec;
 use coffer_core::service::task::{Task, TaskState};
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Actor;
-use coffer_core::state::request::RequestId;
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::{Holder, Holding, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;

@@ -7,8 +7,8 @@ use coffer_core::access::{Names, SubjectName, Verb};
 use coffer_core::cluster::stamp::Times;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
 use coffer_core::state::State;
+use coffer_core::state::command::growth::{CapacityError, Growth};
 use coffer_core::state::command::{Action, Actor, Command, SecretAction};
-use coffer_core::state::growth::{CapacityError, Growth};
 use parking_lot::Mutex;
 
 use super::{CallError, Manager};

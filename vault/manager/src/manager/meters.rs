@@ -1,6 +1,6 @@
 //! The counters behind the daemon's metrics. They hold only numbers, never names or values.
 
-use coffer_core::state::growth::CapacityError;
+use coffer_core::state::command::growth::CapacityError;
 use coffer_core::state::reason;
 use coffer_os::counters::{Counter, CounterOf};
 use coffer_raft::ProposeError;

@@ -11,12 +11,12 @@ use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
 use coffer_core::keys::seal::{Epoch, Kind, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::secret::{Class, VersionLimit, VersionRef};
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::command::{
     Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction, NodeAction,
     RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange, TaskReport,
     UpdateObject, UseEpoch,
 };
-use coffer_core::state::request::RequestId;
 use coffer_core::time::Timestamp;
 use coffer_pki::client::Holder;
 use coffer_pki::rotation::Generation;

@@ -14,7 +14,7 @@ use coffer_core::name::SecretName;
 use coffer_core::secret::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
 use coffer_core::service::Reserved;
 use coffer_core::service::task::{Claim, Task};
-use coffer_core::state::request::RequestId;
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::{Revoked, State, StateBuilder};
 use coffer_core::time::Timestamp;
 use coffer_pki::issued::Record as IssuedRecord;

@@ -42,13 +42,13 @@ use coffer_core::service::task::{HeldVersion, Task, TaskState, TaskStatus};
 use coffer_core::service::{
     Grant, Mode, Placement, RawFileOptions, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
+use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::command::{
     Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, HolderName, Issued,
     KeysAction, NewObject, NewTask, NewVersion, NodeAction, NodeUpdate, ObjectKind, Outcome,
     RaiseLevel, Refusal, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange, TaskReport,
     UpdateObject, UseEpoch,
 };
-use coffer_core::state::request::RequestId;
 use coffer_core::state::{State, StateBuilder};
 use coffer_core::time::Timestamp;
 use coffer_pki::rotation::Generation;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::secret::rollout::{CanaryTimers, decide};
 use crate::service::FailureAction;
+use crate::state::command::growth::{CapacityError, Growth};
 use crate::state::command::{SecretAction, ServiceAction};
-use crate::state::growth::{CapacityError, Growth};
 
 #[test]
 fn automatic_rollback_requires_the_authors_rights() {

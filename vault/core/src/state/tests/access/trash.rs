@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::api_port::{ApiCertificate, ApiChange};
 use crate::secret::trash::{TrashChange, TrashStep};
-use crate::state::growth::{CapacityError, Growth};
+use crate::state::command::growth::{CapacityError, Growth};
 
 fn name(text: &str) -> SecretName {
     SecretName::parse(text).unwrap()

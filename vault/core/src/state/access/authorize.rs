@@ -1,0 +1,241 @@
+//! Authorizes commands. Each command is checked when the API receives it and again when it is
+//! applied.
+
+use crate::access::{Caller, Kind, Login, PolicyChange, RefusalKind, RequiredRight, Rights, Verb};
+use crate::audit::attribution::Attribution;
+use crate::id::ServiceId;
+use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
+use crate::node::{Node, Role};
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
+use crate::secret::Class;
+use crate::service::needs_root;
+use crate::state::State;
+use crate::state::command::{
+    Action, Actor, ClusterAction, KeysAction, NodeAction, Refusal, ServiceAction,
+};
+use crate::time::Timestamp;
+use crate::workload::CertAction;
+
+/// The text that replaces a service's name in an error if the caller may not see that service.
+const HIDDEN: &str = "(hidden from you)";
+
+impl Rights {
+    /// Redacts the names of services that the caller may not see from a rejection.
+    pub(in crate::state) fn redact(&self, mut refusal: Refusal) -> Refusal {
+        let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
+        if let Refusal::InUse { services, .. } | Refusal::BreaksGrants { services, .. } =
+            &mut refusal
+        {
+            self.hide_services(services);
+        }
+        if let Refusal::VersionHeld { holders, .. } = &mut refusal {
+            for holder in holders.iter_mut().filter(|holder| !is_seen(&holder.service)) {
+                HIDDEN.clone_into(&mut holder.service);
+            }
+        }
+        refusal
+    }
+
+    /// If `need` is the right to write a secret or config, returns the services that read that
+    /// object. A caller with this right can change how those services behave.
+    pub fn services_changed_by(&self, state: &State, need: &RequiredRight) -> Vec<String> {
+        let class =
+            [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
+        let class = class.filter(|_| need.verb == Verb::Write);
+        let object = class.and_then(|class| self.find_value(state, class, &need.name).ok());
+        let granted = object.into_iter().flat_map(|object| state.services_granted(object.id));
+        let mut services: Vec<_> = granted.map(|service| service.spec.name.to_string()).collect();
+        services.sort();
+        self.hide_services(&mut services);
+        services
+    }
+
+    fn hide_services(&self, services: &mut Vec<String>) {
+        let count = services.len();
+        services.retain(|name| self.may(Verb::See, Kind::Service, name));
+        services.extend((services.len() < count).then(|| HIDDEN.to_owned()));
+    }
+}
+
+impl State {
+    /// Returns whether a caller has root privileges over the whole cluster. The owner of a rootless
+    /// daemon has them only while no manager is known to run as root. Otherwise an unprivileged
+    /// user could control other people's machines.
+    pub fn is_root(&self, caller: Option<Caller>) -> bool {
+        let runs_as_root = |node: &Node| !node.machine.os.is_empty() && !node.machine.is_rootless;
+        match caller {
+            Some(Caller::Root) => true,
+            Some(Caller::Owner) => !self.managers().any(|node| runs_as_root(node)),
+            Some(
+                Caller::Operator
+                | Caller::Remote
+                | Caller::Manager
+                | Caller::Worker
+                | Caller::Certified
+                | Caller::Stranger,
+            )
+            | None => false,
+        }
+    }
+
+    /// Returns a caller's rights. The cluster's own commands have no actor and are always allowed.
+    pub fn rights(&self, actor: Option<&Actor>, now: Timestamp) -> Rights {
+        let Some(actor) = actor.filter(|actor| !self.is_root(actor.caller)) else {
+            return Rights::root();
+        };
+        let now = now.max(self.clock);
+        match (actor.caller, &actor.key) {
+            (Some(Caller::Remote), Some(key)) => self.policy.rights_of_key(key, now),
+            (Some(Caller::Operator), _) if actor.client.is_some() => {
+                self.policy.rights_of_tls_ca(now)
+            }
+            (Some(Caller::Operator | Caller::Owner), _) => {
+                self.policy.rights_of_user(actor.node.map(|node| Login::User(node, actor.uid)), now)
+            }
+            _ => Rights::default(),
+        }
+    }
+
+    /// Rejects a command if the caller lacks a required right.
+    pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
+        if let Action::Access(PolicyChange::Request(step)) = action {
+            self.policy.require_author(step, rights, now)?;
+        }
+        if rights.is_root() {
+            return Ok(());
+        }
+        if let Action::Cert(CertAction::Revoke(serial, _)) = action
+            && self.workload.certificate(*serial).is_some_and(|record| rights.oversees(record))
+        {
+            return Ok(());
+        }
+        let needs = self.needs(action, now);
+        // Check the right on the object first, so that no other error reveals a hidden object.
+        let mut needs = needs.iter().peekable();
+        if let Some(own) = needs.next_if(|need| need.kind != Kind::Cluster) {
+            rights.require(own)?;
+        }
+        self.refuse_without_root(rights, action)?;
+        Ok(needs.try_for_each(|need| rights.require(need))?)
+    }
+
+    /// Authorizes a log entry when it is applied. Returns the caller's rights, which are then used
+    /// to redact the outcome.
+    pub(in crate::state) fn judge_entry(
+        &self,
+        rights: Rights,
+        action: &Action,
+    ) -> Result<Rights, Refusal> {
+        #[cfg(debug_assertions)]
+        if planted::on(Bug::RightsNotRecheckedAtApply) {
+            return Ok(Rights::root());
+        }
+        self.judge(&rights, action, self.clock).map(|()| rights)
+    }
+
+    /// Returns the details about the caller to record in the audit log. Call this before the
+    /// command is applied.
+    pub(in crate::state) fn attribute(
+        &self,
+        rights: &Rights,
+        action: &Action,
+    ) -> Option<Attribution> {
+        let now = self.clock;
+        let detail =
+            if let Action::Access(step) = action { step.to_string() } else { String::new() };
+        if let Action::Access(step) = action
+            && let Some(login) = Attribution::of_login(&self.policy, step, now)
+        {
+            return Some(Attribution { detail, ..login });
+        }
+        let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
+        let binding = needs.first().and_then(|need| rights.binding_for(need));
+        if let Action::Access(PolicyChange::Request(step)) = action {
+            let (detail, note) = self.policy.describe_request(step);
+            return Attribution::of(rights, binding, detail).map(|one| Attribution { note, ..one });
+        }
+        Attribution::of(rights, binding, detail)
+    }
+
+    /// Rejects an action that requires root unless the caller is root or an admin over `*`. Such an
+    /// admin can add a manager, and is therefore as powerful as root.
+    fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
+        match self.root_only(action) {
+            Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
+            Some(what) if rights.identity().is_some() => Err(RefusalKind::Denied
+                .because(format!("only root and admins over '*' may {what}"))
+                .into()),
+            Some(what) => Err(Refusal::RootOnly { what }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns how many more join tokens can be created. Tokens that are no longer valid do not
+    /// count.
+    fn room_for_tokens(&self) -> usize {
+        let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
+        TOKENS_MAX.saturating_sub(live.count())
+    }
+
+    /// Describes the part of an action that requires root, if any: adding or removing a manager,
+    /// changing the root CA or the unlock key, or gaining root-equivalent access to a node.
+    fn root_only(&self, action: &Action) -> Option<String> {
+        let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
+        let what = match action {
+            Action::Service(ServiceAction::Create(_, spec)) => return needs_root(None, Some(spec)),
+            Action::Service(ServiceAction::Update(update)) => {
+                return needs_root(known(update.id), Some(&update.spec));
+            }
+            Action::Service(ServiceAction::Rollback(id, _)) => return needs_root(known(*id), None),
+            Action::Node(NodeAction::Update(update)) => {
+                let is_same =
+                    |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
+                (!update.role.is_none_or(is_same))
+                    .then_some("change the role of a node, because a manager has every secret")
+            }
+            // Re-enrolling issues a token that lets any machine take over the node's identity and
+            // confirmed attributes.
+            Action::Node(NodeAction::Reenroll(..)) => Some("re-enroll a node"),
+            Action::Node(NodeAction::RequestRenewal(_)) => Some("renew a node's certificate"),
+            Action::Cluster(ClusterAction::RotateToken(role, _)) => {
+                (*role == Role::Manager).then_some("change the managers' join token")
+            }
+            Action::Cluster(ClusterAction::CreateToken(new)) if new.role == Role::Manager => {
+                Some("create join tokens for managers")
+            }
+            Action::Cluster(ClusterAction::CreateToken(_)) => (self.room_for_tokens()
+                <= TOKENS_FOR_ROOT)
+                .then_some("use the last free join token slots"),
+            Action::Cluster(ClusterAction::RevokeToken(id)) => {
+                let token = self.tokens.get(*id).filter(|token| token.role == Role::Manager);
+                token.map(|_| "revoke join tokens for managers")
+            }
+            Action::Keys(
+                KeysAction::SetAutolock(_)
+                | KeysAction::RotateUnlockKey(_)
+                | KeysAction::ActivateUnlockKey(_),
+            ) => Some("change autolock and the unlock key"),
+            Action::Cluster(ClusterAction::Configure(_)) => {
+                Some("change the settings of the swarm")
+            }
+            Action::Cluster(ClusterAction::Root(_)) => {
+                Some("change the cluster's root certificate or its signer")
+            }
+            Action::Cluster(ClusterAction::Time(_)) => Some("change the cluster's time"),
+            Action::Cluster(ClusterAction::Backup(_)) => {
+                Some("schedule backups, which hold every secret")
+            }
+            Action::Secret(_)
+            | Action::Service(_)
+            | Action::Node(_)
+            | Action::Keys(_)
+            | Action::Cluster(_)
+            | Action::Cert(_)
+            | Action::Acme(_)
+            | Action::Access(_)
+            | Action::Audit(_) => None,
+        };
+        what.map(|what| format!("{what}. Retry as root"))
+    }
+}

@@ -1,0 +1,216 @@
+//! Computes which subjects gain or lose which rights between the current policy and a proposed one.
+//! The result is only displayed and is never used for authorization.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::{
+    AccessRefusal, Binding, FOREVER, Kind, Names, Policy, RequiredRight, Rights, SubjectName, Verb,
+};
+use crate::name::{Folded, Named};
+use crate::state::State;
+use crate::state::table::Table;
+use crate::time::Timestamp;
+
+/// The maximum number of gained or lost rights listed in a response. Users are unlikely to read a
+/// longer list.
+const EFFECTS_MAX: usize = 200;
+/// The maximum number of binding pairs compared per response. It keeps the work well under a
+/// second.
+const PAIRS_MAX: usize = 1_000_000;
+/// The maximum number of affected objects that are counted for each change in rights.
+const COUNTED_MAX: usize = 1_000;
+/// The maximum number of identities, and of objects, that each effect lists by name.
+const SUBJECTS_NAMED: usize = 20;
+const OBJECTS_NAMED: usize = 5;
+
+/// A set of rights that is gained or lost on the objects that match a name pattern.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RightChange {
+    pub is_gain: bool,
+    pub names: Names,
+    pub kind: Kind,
+    pub verbs: Vec<Verb>,
+    /// Narrower patterns that the change does not affect.
+    pub except: Vec<Names>,
+    /// The time at which the change takes effect, if another binding grants the same rights until
+    /// then. If that other binding has a broader pattern, the user viewing the result may not be
+    /// allowed to see it, so its expiry is replaced with `FOREVER`.
+    pub from: Option<Timestamp>,
+    pub until: Timestamp,
+}
+
+/// The first few items of a list, and the total count.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    pub first: Vec<String>,
+    pub count: usize,
+    /// Whether counting stopped early, in which case the real total may be higher.
+    pub is_truncated: bool,
+}
+
+/// A change in rights, with the subjects and objects that it affects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Effect {
+    pub change: RightChange,
+    /// The affected identities and built-in groups.
+    pub subjects: Sample,
+    /// The affected objects. `None` if this kind of right does not apply to named objects, or if
+    /// the user who views the result may not see all of them.
+    pub objects: Option<Sample>,
+}
+
+/// All effects of a policy change, with lost rights listed first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Effects {
+    pub listed: Vec<Effect>,
+    /// Set if the list was truncated.
+    pub is_truncated: bool,
+}
+
+impl State {
+    /// Returns the rights that these subjects would gain and lose under the policy `next`.
+    /// Suspended identities are treated as active.
+    pub fn effects<'a>(
+        &self,
+        next: &Policy,
+        subjects: impl IntoIterator<Item = &'a SubjectName>,
+        reader: &Rights,
+        now: Timestamp,
+    ) -> Effects {
+        let mut found = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
+        let mut pairs = 0_usize;
+        for subject in subjects {
+            let (before, after) = (held(&self.policy, subject, now), held(next, subject, now));
+            let compared = if before == after { 1 } else { after.len().max(1) };
+            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(compared));
+            if pairs > PAIRS_MAX {
+                break;
+            }
+            if before == after {
+                continue;
+            }
+            for change in rights_difference(&after, &before, true)
+                .chain(rights_difference(&before, &after, false))
+            {
+                found.entry(change).or_default().insert(subject);
+            }
+        }
+        let is_truncated = pairs > PAIRS_MAX || found.len() > EFFECTS_MAX;
+        let listed = found.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
+            let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
+            let subjects = Sample { first, count: subjects.len(), is_truncated: false };
+            Effect { objects: self.objects_of(&change, reader), subjects, change }
+        });
+        Effects { listed: listed.collect(), is_truncated }
+    }
+
+    /// Returns the secrets whose values a subject can obtain, either directly or through a service.
+    pub fn reach(
+        &self,
+        subject: &SubjectName,
+        reader: &Rights,
+        now: Timestamp,
+    ) -> Result<Vec<Effect>, AccessRefusal> {
+        reader.require(&RequiredRight::of_all(Verb::See, Kind::Access))?;
+        let mut bindings = held(&self.policy, subject, now);
+        bindings.retain(|one| {
+            [Verb::Read, Verb::Use].iter().any(|verb| one.role.has(*verb, Kind::Secret))
+        });
+        let effect = |names| {
+            let (verbs, except) = (vec![Verb::Read], Vec::new());
+            let change = RightChange {
+                is_gain: false,
+                names,
+                kind: Kind::Secret,
+                verbs,
+                except,
+                from: None,
+                until: FOREVER,
+            };
+            Effect {
+                objects: self.objects_of(&change, reader),
+                subjects: Sample::default(),
+                change,
+            }
+        };
+        Ok(Names::widest(bindings.into_iter().map(|one| one.names))
+            .into_iter()
+            .map(effect)
+            .collect())
+    }
+
+    fn objects_of(&self, change: &RightChange, reader: &Rights) -> Option<Sample> {
+        match change.kind {
+            kind if !reader.may(Verb::See, kind, change.names.as_str()) => None,
+            Kind::Secret => Some(sample(self.secrets(), change)),
+            Kind::Config => Some(sample(self.configs(), change)),
+            Kind::Service => Some(sample(self.services(), change)),
+            Kind::Node | Kind::Cluster | Kind::Access | Kind::Audit | Kind::Cert => None,
+        }
+    }
+}
+
+fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
+    let named = table.named_from(&Folded::of(change.names.prefix()), None);
+    let mut reached =
+        named.map(|(name, _)| name.as_str()).take_while(|name| change.names.covers(name));
+    let is_changed = |name: &&str| !change.except.iter().any(|names| names.covers(name));
+    let counted: Vec<_> = reached.by_ref().take(COUNTED_MAX).filter(is_changed).collect();
+    let first = counted.iter().take(OBJECTS_NAMED).map(ToString::to_string).collect();
+    Sample { first, count: counted.len(), is_truncated: reached.next().is_some() }
+}
+
+/// Returns the bindings of a subject and its groups. Each binding's expiry is capped at the time
+/// when the identity itself expires.
+fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
+    let identity = policy.identity(subject.as_str());
+    let end = identity.map_or(FOREVER, |one| one.until);
+    let subjects = [subject].into_iter().chain(identity.into_iter().flat_map(|one| &one.groups));
+    let bindings = subjects.flat_map(|name| policy.bindings_of(name.as_str()));
+    let capped = bindings.map(|one| Binding { until: one.until.min(end), ..one.clone() });
+    capped.filter(|one| now < one.until).collect()
+}
+
+/// Returns the rights that `these` grant and `others` do not.
+fn rights_difference<'a>(
+    these: &'a [Binding],
+    others: &'a [Binding],
+    is_gain: bool,
+) -> impl Iterator<Item = RightChange> + 'a {
+    let new = these.iter().filter(|one| !others.contains(one));
+    new.flat_map(move |one| {
+        Kind::ALL.iter().flat_map(move |kind| on_kind(one, *kind, others, is_gain))
+    })
+}
+
+fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
+    let names = one.names.as_str();
+    // Leave out the right to see nodes and the cluster. Almost every role has it, so it would
+    // clutter every plan.
+    let is_told =
+        |verb: &Verb| one.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
+    let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
+    for verb in Verb::ALL.iter().copied().filter(is_told) {
+        let covering = others.iter().filter(|other| other.allows(verb, kind, names));
+        let from = match covering.max_by_key(|other| other.until) {
+            Some(other) if other.until >= one.until => continue,
+            Some(other) if other.names == one.names => Some(other.until),
+            Some(_) => Some(FOREVER),
+            None => None,
+        };
+        by_start.entry(from).or_default().push(verb);
+    }
+    let change = |(from, verbs): (_, Vec<Verb>)| {
+        let gives_all = |other: &&Binding| {
+            let own = other.names.as_str();
+            other.until >= one.until
+                && one.names.covers(own)
+                && verbs.iter().all(|verb| other.allows(*verb, kind, own))
+        };
+        let except: BTreeSet<_> =
+            others.iter().filter(gives_all).map(|other| other.names.clone()).collect();
+        let (except, names) = (except.into_iter().collect(), one.names.clone());
+        RightChange { is_gain, names, kind, verbs, except, from, until: one.until }
+    };
+    by_start.into_iter().map(change).collect()
+}

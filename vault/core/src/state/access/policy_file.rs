@@ -1,0 +1,380 @@
+//! Exports the policy as a file, and plans the changes that make the policy match a file. Planning
+//! has no side effects. The resulting batch is authorized and applied like any other command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
+
+use crate::access::{
+    AccessRefusal, Batch, Binding, Declaration, FOREVER, Fact, Identity, IdentityChange, Kind,
+    Login, Names, Policy, PolicyChange, PolicyFile, RefusalKind, RequiredRight, Rights,
+    SubjectName, UserLine, Verb,
+};
+use crate::id::{NodeId, ObjectId};
+use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
+use crate::node::Role;
+use crate::state::command::{Actor, Refusal};
+use crate::state::{Effects, State};
+use crate::time::Timestamp;
+
+/// The maximum number of warnings about individual lines of the file that a plan includes.
+const LINE_NOTES_MAX: usize = 20;
+/// The maximum number of bindings listed in one warning.
+const ROLES_NAMED: usize = 3;
+
+/// The changes that applying a file would make.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The changes to display, one for each step of the batch.
+    pub changes: Vec<FactChange>,
+    pub batch: Batch,
+    pub effects: Effects,
+    /// Additional warnings for the user.
+    pub notes: Vec<String>,
+    /// The reason that the caller may not apply the plan, if any.
+    pub refusal: Option<AccessRefusal>,
+}
+
+/// A change to one line of the policy: a fact is added, removed or given a different expiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FactChange {
+    /// The old fact, formatted as a line of the file. Either `before` or `after` may be `None`.
+    pub before: Option<String>,
+    pub after: Option<String>,
+    /// The fact's line number in the file.
+    pub line: Option<usize>,
+    /// Whether the change removes the fact or makes it expire sooner.
+    pub reduces_access: bool,
+}
+
+/// A fact that differs between the cluster and the file, with its expiry in the cluster and its
+/// declaration in the file.
+type Difference = (Fact, Option<Timestamp>, Option<Declaration>);
+
+impl State {
+    /// Exports the policy, and returns the file's scope and its sorted lines. An empty scope
+    /// selects everything that the caller can see.
+    pub fn export_policy(
+        &self,
+        rights: &Rights,
+        mut scope: Vec<Names>,
+        now: Timestamp,
+    ) -> Result<(Vec<Names>, Vec<String>), AccessRefusal> {
+        if scope.is_empty() && !rights.may(Verb::See, Kind::Access, "*") {
+            scope = rights.visible(Kind::Access);
+        }
+        let mut facts = self.facts(rights, &scope, now)?;
+        self.omit_oidc_identities(&mut facts, |one| {
+            let mut bindings = self.policy.bindings_of(one.name.as_str()).iter();
+            one.until != FOREVER || !one.groups.is_empty() || bindings.any(|own| now < own.until)
+        });
+        let with_members: BTreeSet<_> =
+            self.policy.identities().flat_map(|one| &one.groups).collect();
+        let said = facts
+            .iter()
+            .filter(|(fact, _)| !matches!(fact, Fact::Group(name) if with_members.contains(name)));
+        let mut lines: Vec<_> = said.map(|(fact, until)| self.line_of(fact, *until)).collect();
+        lines.sort();
+        Ok((scope, lines))
+    }
+
+    /// Plans the changes that make the policy match a file. New identities get their IDs from
+    /// `new_id`.
+    pub fn plan_policy(
+        &self,
+        file: &PolicyFile,
+        actor: Option<&Actor>,
+        now: Timestamp,
+        mut new_id: impl FnMut() -> ObjectId,
+    ) -> Result<Plan, AccessRefusal> {
+        let rights = self.rights(actor, now);
+        let (differences, mut notes) = self.differences(file, &rights, now)?;
+        let (mut next, mut refusal) = (Policy::clone(&self.policy), None);
+        let (mut changes, mut steps) = (Vec::new(), Vec::new());
+        for difference in &differences {
+            let (change, step) = (self.change_of_fact(difference), step_of(difference, new_id()));
+            let needs = next.needs_in_batch(&step, now);
+            let missing = || needs.iter().find_map(|need| rights.require(need).err());
+            refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
+            next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
+            changes.push(change);
+            steps.push(step);
+        }
+        let batch = Batch { index: self.policy.index(), steps };
+        if batch.to_string().len() > PLAN_BYTES_MAX {
+            return Err(too_large(changes.len()));
+        }
+        let built_in = SubjectName::built_in();
+        let identities = self.policy.identities().chain(next.identities()).map(|one| &one.name);
+        let subjects: BTreeSet<_> = identities
+            .chain(&built_in)
+            .chain(self.policy.provider_groups())
+            .chain(next.provider_groups())
+            .collect();
+        let effects = self.effects(&next, subjects, &rights, now);
+        notes.extend(differences.iter().filter_map(|one| self.note_on_login(one, &next, now)));
+        let manages =
+            |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
+        if manages(&rights)
+            && !manages(&Self { policy: Arc::new(next), ..self.clone() }.rights(actor, now))
+        {
+            notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
+        }
+        Ok(Plan { changes, batch, effects, notes, refusal })
+    }
+
+    /// Builds the login for a local user on a manager. The host is resolved to its ID now, because
+    /// a node chooses its own name but not its ID.
+    pub fn user_login(&self, host: &str, uid: u32) -> Result<Login, Refusal> {
+        let invalid = |text: String| Err(RefusalKind::Invalid.because(text).into());
+        if uid == 0 || uid >= TASK_USERS_FIRST {
+            return invalid(format!(
+                "user {uid} is root or is reserved for tasks, so it cannot be an identity"
+            ));
+        }
+        match self.find_node(host)? {
+            node if node.role == Role::Manager => Ok(Login::User(node.id, uid)),
+            _ => invalid(format!("{host} is a worker: only a manager's users can be identities")),
+        }
+    }
+
+    /// Compares the file with the policy. Removals come first, so that a name or key is freed
+    /// before it is reused.
+    fn differences(
+        &self,
+        file: &PolicyFile,
+        rights: &Rights,
+        now: Timestamp,
+    ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
+        let (mut present, mut wanted) = (self.facts(rights, &file.scope, now)?, file.facts.clone());
+        if wanted.is_empty() && file.scope.is_empty() && !present.is_empty() {
+            return Err(RefusalKind::Invalid.because(
+                "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
+            ));
+        }
+        self.omit_oidc_identities(&mut present, |one| {
+            wanted.contains_key(&Fact::Identity(one.name.clone()))
+        });
+        for user in &file.users {
+            wanted.insert(
+                self.fact_of_user(user, &present)?,
+                Declaration { line: user.line, until: FOREVER },
+            );
+        }
+        let (mut coming, mut notes) = (Vec::new(), Vec::new());
+        for (fact, said) in wanted {
+            // Times in a file have a resolution of one second.
+            if present.get(&fact).is_some_and(|until| until.secs() == said.until.secs()) {
+                present.remove(&fact);
+            } else if said.until <= now && matches!(fact, Fact::Grant(..)) {
+                notes.push(format!(
+                    "The grant on line {} has expired and can be deleted.",
+                    said.line
+                ));
+            } else {
+                let before = present.remove(&fact);
+                coming.push((fact, before, Some(said)));
+            }
+        }
+        notes.truncate(LINE_NOTES_MAX);
+        notes.extend(present.keys().filter_map(|fact| self.note_on_tokens(fact)));
+        let going = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
+        let all: Vec<_> = going.chain(coming).collect();
+        if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
+    }
+
+    /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
+    /// plan does not delete them. They are created automatically, so no file can list them all.
+    /// Deleting one would also lift its suspension, because the person could log in again under a
+    /// new name.
+    fn omit_oidc_identities(
+        &self,
+        facts: &mut BTreeMap<Fact, Timestamp>,
+        is_named: impl Fn(&Identity) -> bool,
+    ) {
+        let is_by_provider =
+            |login: &Login| login.issuer().is_some_and(|issuer| self.policy.is_for_people(issuer));
+        let people = self.policy.identities().filter(|one| {
+            one.logins.iter().any(is_by_provider)
+                && (one.is_suspended || one.logins.iter().all(is_by_provider))
+        });
+        for person in people.filter(|one| !is_named(one)) {
+            facts.remove(&Fact::Identity(person.name.clone()));
+            for login in &person.logins {
+                facts.remove(&Fact::Login(person.name.clone(), login.clone()));
+            }
+        }
+    }
+
+    /// Returns a warning for a login that is added to an existing identity. The identity's rights
+    /// do not change, but anyone who has the login gains all of them.
+    fn note_on_login(
+        &self,
+        (fact, _, said): &Difference,
+        next: &Policy,
+        now: Timestamp,
+    ) -> Option<String> {
+        let (Fact::Login(name, _), Some(said)) = (fact, said) else { return None };
+        self.policy.identity(name.as_str())?;
+        let rights = next.rights_of_subject(name, now);
+        let mut roles: Vec<_> =
+            rights.bindings().map(|one| format!("{} over {}", one.role, one.names)).collect();
+        let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
+        roles.extend((rest > 0).then(|| format!("and {rest} more")));
+        let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
+        Some(format!("Anyone with the login on line {} can act as {name}: {roles}.", said.line))
+    }
+
+    /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
+    fn note_on_tokens(&self, removed: &Fact) -> Option<String> {
+        let Fact::Identity(name) = removed else { return None };
+        let tokens = self.policy.identity(name.as_str())?.tokens.iter();
+        let ids = tokens.map(|token| token.digest.to_string()).collect::<Vec<_>>().join(", ");
+        (!ids.is_empty()).then(|| format!("Removing {name} also permanently revokes its tokens: {ids}. To keep them, add: identity {name}"))
+    }
+
+    /// Resolves a `user` login line. An existing login is accepted even if its node is no longer a
+    /// manager.
+    fn fact_of_user(
+        &self,
+        user: &UserLine,
+        present: &BTreeMap<Fact, Timestamp>,
+    ) -> Result<Fact, AccessRefusal> {
+        let UserLine { line, name, host, uid } = user;
+        let node = NodeId::parse(host).ok().or_else(|| Some(self.find_node(host).ok()?.id));
+        let Some(node) = node else {
+            return Err(on_line(
+                *line,
+                "the host does not match exactly one node in this cluster. See: coffer node ls",
+            ));
+        };
+        let fact = Fact::Login(name.clone(), Login::User(node, *uid));
+        if !present.contains_key(&fact) {
+            self.user_login(host, *uid).map_err(|refusal| on_line(*line, refusal))?;
+        }
+        Ok(fact)
+    }
+
+    /// Returns the current policy within a scope as a set of facts, each with its expiry.
+    fn facts(
+        &self,
+        rights: &Rights,
+        scope: &[Names],
+        now: Timestamp,
+    ) -> Result<BTreeMap<Fact, Timestamp>, AccessRefusal> {
+        for names in scope {
+            rights.require(&RequiredRight::new(Verb::See, Kind::Access, names.as_str()))?;
+        }
+        let is_within = |one: &&Binding| {
+            scope.is_empty() || scope.iter().any(|names| names.covers(one.names.as_str()))
+        };
+        let bindings =
+            self.policy.bindings().filter(|one| now < one.until).filter(is_within).cloned();
+        let mut facts: BTreeMap<_, _> = bindings
+            .map(|one| (Fact::Grant(one.subject, one.role, one.names), one.until))
+            .collect();
+        if !scope.is_empty() {
+            return Ok(facts);
+        }
+        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access).to(
+            "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
+        ))?;
+        facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
+        for identity in self.policy.identities() {
+            let name = || identity.name.clone();
+            facts.insert(Fact::Identity(name()), identity.until);
+            let groups = identity
+                .groups
+                .iter()
+                .map(|group| Fact::Member { group: group.clone(), member: name() });
+            let logins = identity.logins.iter().map(|login| Fact::Login(name(), login.clone()));
+            facts.extend(groups.chain(logins).map(|fact| (fact, FOREVER)));
+        }
+        Ok(facts)
+    }
+
+    fn change_of_fact(&self, (fact, before, said): &Difference) -> FactChange {
+        FactChange {
+            before: before.map(|until| self.line_of(fact, until)),
+            after: said.map(|said| self.line_of(fact, said.until)),
+            line: said.map(|said| said.line),
+            reduces_access: said.map(|said| said.until) < *before,
+        }
+    }
+
+    fn line_of(&self, fact: &Fact, until: Timestamp) -> String {
+        let line = match fact {
+            Fact::Identity(name) => format!("identity {name}"),
+            Fact::Group(name) => format!("group {name}"),
+            Fact::Member { group, member } => format!("group {group} {member}"),
+            Fact::Login(name, Login::SshKey(key)) => format!("login {name} ssh {key}"),
+            Fact::Login(name, Login::User(node, uid)) => {
+                format!("login {name} user {}:{uid}", self.host_of(*node))
+            }
+            Fact::Login(name, Login::Jwt(login)) => format!("login {name} {login}"),
+            Fact::Grant(subject, role, names) => format!("grant {subject} {role} {}", names.word()),
+        };
+        if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
+    }
+
+    /// Returns the node's hostname if it is a single plain word that resolves back to the node, or
+    /// else its ID.
+    fn host_of(&self, id: NodeId) -> String {
+        let is_clear = |host: &String| {
+            host.bytes().all(|byte| byte.is_ascii_graphic())
+                && NodeId::parse(host).is_err()
+                && self.find_node(host).is_ok_and(|found| found.id == id)
+        };
+        self.node(id)
+            .map(|node| node.hostname.clone())
+            .filter(is_clear)
+            .unwrap_or_else(|| id.to_string())
+    }
+}
+
+impl FactChange {
+    fn with_location(&self, refusal: AccessRefusal) -> AccessRefusal {
+        let (text, before) = (refusal.text, self.before.as_deref().unwrap_or_default());
+        let place =
+            self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
+        refusal.kind.because(format!("{place}: {text}"))
+    }
+}
+
+fn step_of((fact, _, said): &Difference, id: ObjectId) -> PolicyChange {
+    let (until, comes) = (said.map_or(FOREVER, |said| said.until), said.is_some());
+    let identity = |name| IdentityChange::of(name, id);
+    let step = |change| PolicyChange::Identity(Box::new(change));
+    let group = |name, add, remove| PolicyChange::Group { name, add, remove };
+    match (fact.clone(), comes) {
+        (Fact::Identity(name), true) => {
+            step(IdentityChange { until: Some(until), ..identity(name) })
+        }
+        (Fact::Group(name), true) => group(name, Vec::new(), Vec::new()),
+        (Fact::Identity(name) | Fact::Group(name), false) => PolicyChange::Remove(name),
+        (Fact::Member { group: name, member }, true) => group(name, vec![member], Vec::new()),
+        (Fact::Member { group: name, member }, false) => group(name, Vec::new(), vec![member]),
+        (Fact::Login(name, login), true) => {
+            step(IdentityChange { add_login: Some(login), ..identity(name) })
+        }
+        (Fact::Login(name, login), false) => {
+            step(IdentityChange { remove_login: Some(login), ..identity(name) })
+        }
+        (Fact::Grant(subject, role, names), true) => {
+            PolicyChange::Grant(Binding { subject, role, names, until })
+        }
+        (Fact::Grant(subject, role, names), false) => {
+            PolicyChange::Revoke(Binding { subject, role, names, until })
+        }
+    }
+}
+
+fn on_line(line: usize, text: impl Display) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!("line {line}: {text}"))
+}
+
+fn too_large(count: usize) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!(
+        "this file makes {count} changes, but one apply is limited to {PLAN_CHANGES_MAX} changes and {PLAN_BYTES_MAX} bytes so that it fits in the audit log: apply the changes in several steps"
+    ))
+}

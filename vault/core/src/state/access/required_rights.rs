@@ -1,0 +1,260 @@
+//! The rights that each command requires. Adding a secret or service action is a compile error
+//! until the action is listed here. Any other new action requires `write` on the cluster until it
+//! is given a weaker requirement.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::access::{Kind, RequiredRight, Verb};
+use crate::id::{ObjectId, ServiceId};
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
+use crate::secret::Class;
+use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
+use crate::state::command::{
+    Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction,
+};
+use crate::state::{State, Transfer};
+use crate::time::Timestamp;
+
+const TO_WRITE_TEMPLATE: &str = "change this template: a template can read everything that its services can, so this needs 'read' on each of those services and 'use' on all of their secrets and configs";
+
+impl State {
+    /// Returns the rights that an action requires, starting with the right on the object that it
+    /// changes. No right is required on a missing object, because the action fails anyway.
+    /// Root-equivalent actions also require `write` on the cluster; see `root_only`.
+    pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
+        match action {
+            Action::Secret(action) => self.needs_of_secret(action),
+            Action::Service(action) => self.needs_of_service(action),
+            Action::Node(NodeAction::Update(_) | NodeAction::Confirm(..))
+            | Action::Keys(KeysAction::WantEpochAfter(_)) => {
+                vec![RequiredRight::of_all(Verb::Write, Kind::Node)]
+            }
+            Action::Node(NodeAction::Remove(..)) => {
+                vec![RequiredRight::of_all(Verb::Remove, Kind::Node)]
+            }
+            Action::Cluster(
+                ClusterAction::RotateToken(..)
+                | ClusterAction::CreateToken(_)
+                | ClusterAction::RevokeToken(_),
+            ) => RequiredRight::to_add_workers().into(),
+            Action::Cert(action) => self.needs_of_cert(action),
+            Action::Acme(action) => self.needs_of_acme(action),
+            Action::Access(step) => self.policy.needs(step, now),
+            Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
+                on_cluster()
+            }
+        }
+    }
+
+    fn needs_of_secret(&self, action: &SecretAction) -> Vec<RequiredRight> {
+        match action {
+            SecretAction::Create(class, objects) => {
+                let named = objects
+                    .iter()
+                    .map(|one| RequiredRight::new(Verb::Write, *class, one.name.shared()));
+                let has_driver = objects.iter().any(|one| one.driver.is_some());
+                named.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
+            }
+            SecretAction::Update(class, update) => {
+                self.needs_to_update(*class, update.id, update.labels.is_some())
+            }
+            SecretAction::Consul(action) => vec![action.right()],
+            SecretAction::Kv(action) => self.needs_of_kv(action),
+            SecretAction::Rotate(class, all) => {
+                self.needs_to_switch(*class, all.iter().map(|one| one.id))
+            }
+            SecretAction::Activate(class, all, _) => {
+                self.needs_to_switch(*class, all.iter().map(|one| one.0))
+            }
+            SecretAction::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
+            SecretAction::Read(all) => all
+                .iter()
+                .filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id))
+                .collect(),
+            SecretAction::Remove(class, id) => {
+                Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id))
+            }
+            SecretAction::Purge(id) => {
+                Vec::from_iter(self.need_on_value(Verb::Remove, Class::Secret, *id))
+            }
+            SecretAction::Trash(change) => self.needs_of_trash(change),
+            SecretAction::Rename(id, name) => self.needs_to_transfer(Transfer::Move, *id, name),
+            SecretAction::Copy((id, _), copy) => {
+                self.needs_to_transfer(Transfer::Copy, *id, &copy.name)
+            }
+            SecretAction::DestroyVersion(class, one) => {
+                let own = self.need_on_value(Verb::Remove, *class, one.id);
+                own.into_iter().chain(self.need_for_api_secret(one.id)).collect()
+            }
+            SecretAction::Rotation(action) => self.needs_of_rotation(action),
+            SecretAction::EndCanary(_) => on_cluster(),
+        }
+    }
+
+    /// Returns the rights required to change an object's settings or labels.
+    pub(in crate::state) fn needs_to_update(
+        &self,
+        class: Class,
+        id: ObjectId,
+        sets_labels: bool,
+    ) -> Vec<RequiredRight> {
+        let changes_request = sets_labels && self.driver(id).is_some();
+        let own = self.need_on_value(Verb::Write, class, id);
+        let own = own.into_iter().chain(self.need_for_api_secret(id));
+        own.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
+    }
+
+    fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
+        match action {
+            ServiceAction::Create(_, spec) => {
+                let own = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
+                let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
+                [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
+            }
+            ServiceAction::Update(update) => {
+                self.needs_to_change(update.id, |_| Some(&update.spec))
+            }
+            ServiceAction::Rollback(id, _) => {
+                self.needs_to_change(*id, |known| known.previous.as_deref())
+            }
+            ServiceAction::Remove(id) => Vec::from_iter(
+                self.services.get(id.object()).map(|known| on_service(Verb::Remove, known)),
+            ),
+            ServiceAction::Registration(action) => self.needs_of_registration(action),
+            ServiceAction::ChangeTasks(_)
+            | ServiceAction::ReportTasks(..)
+            | ServiceAction::ReportVolumes(..) => on_cluster(),
+        }
+    }
+
+    pub(in crate::state) fn need_on_value(
+        &self,
+        verb: Verb,
+        class: Class,
+        id: ObjectId,
+    ) -> Option<RequiredRight> {
+        let name = self.of_class(class).get(id)?.name.shared();
+        Some(RequiredRight { id: Some(id), ..RequiredRight::new(verb, class, name) })
+    }
+
+    /// Returns the rights required to change the values of these objects. Changing a template needs
+    /// extra rights: a template can read a task's environment and secrets, and can leak them by
+    /// failing conditionally. It therefore requires the same rights as changing the command of
+    /// every service that uses the template.
+    pub(in crate::state) fn needs_to_switch(
+        &self,
+        class: Class,
+        ids: impl Iterator<Item = ObjectId>,
+    ) -> Vec<RequiredRight> {
+        let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
+        let mut needs: Vec<_> = objects
+            .iter()
+            .filter_map(|one| self.need_on_value(Verb::Write, class, one.id))
+            .chain(objects.iter().filter_map(|one| self.need_for_api_secret(one.id)))
+            .collect();
+        let templates: BTreeSet<_> =
+            objects.iter().filter(|one| one.is_template).map(|one| one.id).collect();
+        for service in self.services.iter().take_while(|_| !templates.is_empty()) {
+            let running =
+                self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
+            let indexes: BTreeSet<_> =
+                running.map(|task| task.spec_index).chain([service.spec_index]).collect();
+            let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
+            for spec in
+                specs.filter(|spec| spec.grants.iter().any(|one| templates.contains(&one.object)))
+            {
+                let seen =
+                    on_grants(Verb::Use, &spec.grants).chain([on_service(Verb::Read, service)]);
+                needs.extend(seen.map(|need| need.to(TO_WRITE_TEMPLATE)));
+            }
+        }
+        needs
+    }
+
+    /// Returns the rights required to change a service. A caller who controls what a service runs
+    /// can read the secrets and configs granted to it. `use` is required even on those that the
+    /// change removes, because running tasks still hold them and a rollback restores them.
+    fn needs_to_change<'a>(
+        &'a self,
+        id: ServiceId,
+        next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
+    ) -> Vec<RequiredRight> {
+        let Some(known) = self.services.get(id.object()) else { return Vec::new() };
+        let mut needs = vec![on_service(Verb::Write, known)];
+        if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
+            let (before, after) = (&known.spec.task.grants, &next.task.grants);
+            #[cfg(debug_assertions)]
+            if planted::on(Bug::UseCheckedOnlyForNewGrants) {
+                let new: Vec<_> =
+                    after.iter().filter(|one| !before.contains(one)).cloned().collect();
+                return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
+            }
+            needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
+            needs.extend(on_certificates(next).chain(on_certificates(&known.spec)));
+            // Other containers can reach this one by its hostname, so changing the hostname
+            // requires the same rights as joining its networks again.
+            let is_renamed =
+                next.task.hostname.is_some() && next.task.hostname != known.spec.task.hostname;
+            let kept = if is_renamed { &[] } else { known.spec.task.networks() };
+            needs.extend(on_networks(kept, &next.task));
+        }
+        needs
+    }
+}
+
+impl RequiredRight {
+    /// Returns the rights required to add workers. A worker receives the secrets of any task
+    /// scheduled on it, so a worker join token effectively gives access to all secrets.
+    pub fn to_add_workers() -> [Self; 2] {
+        [Self::of_all(Verb::Write, Kind::Node), Self::of_all(Verb::Read, Kind::Secret)]
+    }
+
+    /// Returns the right required to query plugins. A secret's name and labels form the request to
+    /// its plugin, so a caller who controls them can fetch any of the plugin's values.
+    pub fn to_ask_drivers() -> Self {
+        Self::of_all(Verb::Write, Kind::Secret)
+            .to("choose what is requested from a plugin: that needs 'write' on all secrets")
+    }
+}
+
+/// Returns the most powerful right, `write` on the cluster. The cluster's internal actions also map
+/// to this right, although users never request them.
+fn on_cluster() -> Vec<RequiredRight> {
+    vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+}
+
+fn on_service(verb: Verb, service: &Service) -> RequiredRight {
+    RequiredRight {
+        id: Some(service.id.object()),
+        ..RequiredRight::new(verb, Kind::Service, service.spec.name.as_str())
+    }
+}
+
+/// Returns the right required on each granted secret or config. It is safe to use the name stored
+/// in the grant, because a grant is rejected if that name differs from the object's.
+fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight> {
+    grants.iter().map(move |grant| RequiredRight::new(verb, grant.class, grant.name.shared()))
+}
+
+/// Returns the rights required for a service's certificates.
+pub(in crate::state) fn on_certificates(spec: &ServiceSpec) -> impl Iterator<Item = RequiredRight> {
+    let grants = spec.task.certificates.iter();
+    grants.flat_map(|grant| RequiredRight::to_certify(&grant.profile, Some(spec.name.as_str())))
+}
+
+/// Returns the rights required to attach a service to networks. A container on a network can claim
+/// any hostname there and receive passwords meant for that host, so network names are authorized
+/// like service names. Keeping an existing attachment requires no right.
+fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
+    let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
+    let new = task.networks().iter().filter(|one| !known.contains(one));
+    new.map(move |one| RequiredRight::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
+}
+
+/// Returns whether an update only scales the service or forces a restart.
+fn is_scaled_or_restarted(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    let task = TaskSpec { forced: before.task.forced, ..TaskSpec::clone(&after.task) };
+    *before == ServiceSpec { replicas: before.replicas, task: Arc::new(task), ..after.clone() }
+}

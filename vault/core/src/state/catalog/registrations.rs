@@ -1,0 +1,136 @@
+//! Applies changes to registered service instances.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::access::{AccessRefusal, Kind, RefusalKind, RequiredRight, Verb};
+use crate::catalog::registration::{
+    CHECKS_PER_IDENTITY_MAX, CheckReport, INSTANCES_MAX, INSTANCES_PER_IDENTITY_MAX, Registration,
+    RegistrationAction, Registrations,
+};
+use crate::id::ObjectId;
+use crate::name::Folded;
+use crate::state::command::{Outcome, Refusal};
+use crate::state::{Stamp, State};
+
+impl State {
+    pub fn registrations(&self) -> &Registrations {
+        &self.registrations
+    }
+
+    /// Returns the ports that probes must avoid: the cluster's, and those of this daemon's flags.
+    /// They apply to every address, because a node may have more addresses than it advertises.
+    pub fn reserved_ports(&self, own: &[u16]) -> BTreeSet<u16> {
+        let nodes = self.nodes().filter_map(|node| node.addr.parse::<SocketAddr>().ok());
+        let settings = self.cluster().into_iter().map(|cluster| &cluster.settings);
+        let listeners = settings.flat_map(|it| it.api.ports());
+        nodes.map(|addr| addr.port()).chain(listeners).chain(own.iter().copied()).collect()
+    }
+
+    /// Rejects a registration that conflicts with the state or exceeds a limit.
+    pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
+        let (all, name) = (&self.registrations, new.spec.service.as_str());
+        let why = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
+        new.owner.rights(&self.policy, self.clock).require(&to_register(new).to(why))?;
+        if self.services.by_name(&Folded::of(name)).is_some() {
+            let text = format!("{name} is one of Coffer's services: register under another name");
+            return Err(RefusalKind::Invalid.because(text));
+        }
+        let replaced = all.replaced_by(new).map(|old| old.serial);
+        let kept = all.of_owner(new.owner.id).filter(|one| Some(one.serial) != replaced);
+        let own: Vec<&Registration> = kept.map(Arc::as_ref).chain([new]).collect();
+        let (here, mut ids) = (own.iter().filter(|one| one.agent == new.agent), BTreeSet::new());
+        if let Some(check) = here.flat_map(|one| &one.spec.checks).find(|it| !ids.insert(&it.id)) {
+            let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
+            return Err(RefusalKind::Invalid.because(text));
+        }
+        let checks = own.iter().map(|one| one.spec.checks.len()).sum();
+        let total = all.len().saturating_add(replaced.is_none().into());
+        for (count, max, what) in [
+            (own.len(), INSTANCES_PER_IDENTITY_MAX, "instances per identity"),
+            (checks, CHECKS_PER_IDENTITY_MAX, "checks per identity"),
+            (total, INSTANCES_MAX, "registered instances"),
+        ] {
+            if count > max {
+                let text = format!("at most {max} {what} are allowed: deregister some first");
+                return Err(RefusalKind::Full.because(text));
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn needs_of_registration(
+        &self,
+        action: &RegistrationAction,
+    ) -> Vec<RequiredRight> {
+        match action {
+            RegistrationAction::Register(new) => vec![to_register(new)],
+            RegistrationAction::Deregister(serial) => {
+                Vec::from_iter(self.registrations.get(*serial).map(|old| to_register(old)))
+            }
+            RegistrationAction::Report(_) => {
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+            }
+        }
+    }
+
+    pub(in crate::state) fn act_on_registration(
+        &mut self,
+        stamp: &mut Stamp,
+        action: RegistrationAction,
+    ) -> Result<Outcome, Refusal> {
+        match action {
+            RegistrationAction::Register(mut new) => {
+                self.require_registrable(&new)?;
+                if let Some(old) = self.registrations.replaced_by(&new).cloned() {
+                    self.registrations.remove(old.serial);
+                    new.spec = new.spec.with_statuses_of(&old.spec);
+                }
+                stamp.audit(format!("registered {new}"));
+                self.registrations.insert(*new);
+                self.catalog_index = stamp.index;
+            }
+            RegistrationAction::Deregister(serial) => self.deregister(stamp, &[serial]),
+            RegistrationAction::Report(report) => self.record_checks(stamp, report),
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Removes the instances that have a new service's name, so that they get none of its traffic.
+    pub(in crate::state) fn deregister_name(&mut self, stamp: &mut Stamp, name: &str) {
+        let named = self.registrations.named(&Folded::of(name));
+        let serials: Vec<_> = named.map(|one| one.serial).collect();
+        self.deregister(stamp, &serials);
+    }
+
+    fn deregister(&mut self, stamp: &mut Stamp, serials: &[ObjectId]) {
+        let mut removed = serials.iter().filter_map(|serial| self.registrations.remove(*serial));
+        let Some(first) = removed.next() else { return };
+        stamp.audit(match removed.count() {
+            0 => format!("deregistered {first}"),
+            more => format!("deregistered {first}, and {more} more"),
+        });
+        self.catalog_index = stamp.index;
+    }
+
+    fn record_checks(&mut self, stamp: &mut Stamp, report: CheckReport) {
+        for (serial, statuses) in report.changed {
+            let Some(old) = self.registrations.get(serial) else { continue };
+            let mut new = Registration::clone(old);
+            for (check, status) in new.spec.checks.iter_mut().zip(statuses) {
+                check.status = status;
+            }
+            self.registrations.insert(new);
+            self.catalog_index = stamp.index;
+        }
+        self.deregister(stamp, &report.expired);
+    }
+}
+
+fn to_register(instance: &Registration) -> RequiredRight {
+    RequiredRight::new(Verb::Register, Kind::Service, instance.spec.service.as_str())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,33 @@
+//! Applies scheduled backup actions.
+
+use std::sync::Arc;
+
+use crate::cluster::backups::BackupChange;
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
+use crate::state::{Stamp, State};
+
+impl State {
+    pub(in crate::state) fn backup(
+        &mut self,
+        stamp: &mut Stamp,
+        step: BackupChange,
+    ) -> Result<Outcome, Refusal> {
+        let event = match &step {
+            BackupChange::Set(_) => Some("default"),
+            BackupChange::Request(_) => None,
+            BackupChange::Report(_, Ok(_)) => Some("backup made"),
+            BackupChange::Report(_, Err(_)) => Some("backup failed"),
+        };
+        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
+        if cluster.backups.step(stamp.at, step)
+            && let Some(name) = event
+        {
+            let id = cluster.id.object();
+            stamp.event(ObjectKind::Cluster, EventAction::Update, id, name);
+        }
+        // Advance the workload index to wake the backup controller.
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+}

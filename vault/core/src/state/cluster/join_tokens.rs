@@ -1,0 +1,170 @@
+//! Creates, redeems, revokes and prunes join tokens other than the two default ones.
+
+use std::hint::black_box;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use crate::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
+use crate::id::TokenId;
+use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
+use crate::node::Role;
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
+use crate::state::table::LookupError;
+use crate::state::{Stamp, State, not_found};
+use crate::time::Timestamp;
+
+/// All retained tokens, keyed by ID.
+#[derive(Clone, Debug, Default)]
+pub struct Tokens(OrdMap<TokenId, Arc<Token>>);
+
+impl Tokens {
+    pub fn get(&self, id: TokenId) -> Option<&Arc<Token>> {
+        self.0.get(&id)
+    }
+
+    /// Returns all tokens, ordered by ID.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Token>> {
+        self.0.values()
+    }
+
+    /// Finds a token by the digest of its secret. The comparison is constant-time, so the running
+    /// time reveals only the number of tokens.
+    pub fn with_digest(&self, digest: &TokenDigest) -> Option<&Arc<Token>> {
+        let differs = |token: &Token| {
+            let pairs = token.digest.0.iter().zip(&digest.0);
+            // `black_box` keeps the compiler from exiting early at the first difference.
+            black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right))))
+        };
+        self.0
+            .values()
+            .fold(None, |found, token| if differs(token) == 0 { Some(token) } else { found })
+    }
+
+    /// Finds a token by its ID or a unique ID prefix.
+    pub fn find(&self, reference: &str) -> Result<&Arc<Token>, LookupError> {
+        let starts = |token: &&Arc<Token>| token.id.as_str().starts_with(reference);
+        let mut found = self.0.values().filter(starts);
+        match (found.next().filter(|_| !reference.is_empty()), found.count()) {
+            (None, _) => Err(LookupError::NotFound),
+            (Some(token), 0) => Ok(token),
+            (Some(_), more) => Err(LookupError::Ambiguous(more.saturating_add(1))),
+        }
+    }
+
+    pub(in crate::state) fn insert(&mut self, token: Token) {
+        self.0.insert(token.id, Arc::new(token));
+    }
+
+    /// Prunes tokens that became invalid long ago. If the table is still full, also evicts the
+    /// oldest invalid token.
+    fn make_room(&mut self, now: Timestamp, trusted: Timestamp) -> Result<(), Refusal> {
+        let ended = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
+        let mut ended: Vec<_> = ended.collect();
+        ended.sort_unstable();
+        let is_over = |at: &Timestamp| at.secs().saturating_add(TOKENS_KEPT_SECS) <= trusted.secs();
+        for (at, id) in ended {
+            if !is_over(&at) && self.0.len() < TOKENS_MAX {
+                break;
+            }
+            self.0.remove(&id);
+        }
+        if self.0.len() < TOKENS_MAX {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyTokens { max: TOKENS_MAX })
+        }
+    }
+
+    /// Revokes all join tokens, or only those for one role. This is used after the departure of a
+    /// node that may have known them.
+    pub(in crate::state) fn revoke_known(&mut self, now: Timestamp, role: Option<Role>) {
+        let is_known = |token: &&Arc<Token>| {
+            token.revoked_at.is_none() && role.is_none_or(|role| token.role == role)
+        };
+        let known: Vec<_> = self.0.values().filter(is_known).cloned().collect();
+        for token in known {
+            self.insert(Token { revoked_at: Some(now), ..Token::clone(&token) });
+        }
+    }
+
+    /// Counts one use of a token, provided that it is still valid.
+    pub(in crate::state) fn spend(
+        &mut self,
+        id: TokenId,
+        role: Role,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
+        let token = self.0.get(&id).filter(|token| token.role == role);
+        let token = token.ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
+        let status = token.status(now);
+        if status != JoinTokenStatus::Valid {
+            return Err(Refusal::TokenInvalid { id, status });
+        }
+        let uses = token.uses.saturating_add(1);
+        self.insert(Token { uses, used_at: Some(now), ..Token::clone(token) });
+        Ok(())
+    }
+}
+
+impl State {
+    /// Returns the join tokens other than the default ones.
+    pub fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
+    pub(in crate::state) fn create_token(
+        &mut self,
+        stamp: &mut Stamp,
+        new: NewToken,
+    ) -> Result<Outcome, Refusal> {
+        let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
+        let taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
+        if taken {
+            let (kind, name) = (ObjectKind::Token, id.to_string());
+            return Err(Refusal::NameTaken { kind, name });
+        }
+        if let Some(node) = returning.filter(|node| !self.nodes.contains(node)) {
+            return Err(not_found(ObjectKind::Node, node.object()));
+        }
+        self.tokens.make_room(stamp.at, self.trusted_time(stamp.at))?;
+        self.tokens.insert(Token {
+            id,
+            role,
+            digest,
+            created_at: stamp.at,
+            expires_at: ttl_secs.map(|secs| stamp.at.plus(secs.saturating_mul(1_000_000_000))),
+            uses_max,
+            uses: 0,
+            used_at: None,
+            revoked_at: None,
+            returning,
+        });
+        stamp.event(ObjectKind::Token, EventAction::Create, id.object(), word(role));
+        Ok(Outcome::Created(vec![id.object()]))
+    }
+
+    /// Revokes a token. This is idempotent.
+    pub(in crate::state) fn revoke_token(
+        &mut self,
+        stamp: &mut Stamp,
+        id: TokenId,
+    ) -> Result<Outcome, Refusal> {
+        let token = self.tokens.get(id).ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
+        if token.revoked_at.is_none() {
+            let revoked = Token { revoked_at: Some(stamp.at), ..Token::clone(token) };
+            stamp.event(ObjectKind::Token, EventAction::Update, id.object(), word(revoked.role));
+            self.tokens.insert(revoked);
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// Returns the role name used in a token's events.
+fn word(role: Role) -> &'static str {
+    match role {
+        Role::Worker => "worker",
+        Role::Manager => "manager",
+    }
+}

@@ -1,0 +1,335 @@
+//! Applies the steps of a root CA rotation. A step takes effect only if the rotation ID and phase
+//! that it expects match the current ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coffer_pki::root::key_digest;
+use coffer_pki::rotation::{
+    self, AbortError, Ack, BeginError, Finish, Generation, NodeProgress, Phase, RenewalRank,
+    Rotation, RotationOutlook,
+};
+
+use crate::cluster::Cluster;
+use crate::cluster::root::{
+    Begin, Change, DENIED_MAX, LINKS_MAX, NodeTrust, RootRefusal, Roots, RotationStep,
+    TrustInstructions,
+};
+use crate::id::NodeId;
+use crate::keys::seal::{Epoch, Sealed};
+use crate::node::{KeyPin, Node, NodeStatus, Role};
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
+use crate::state::{Stamp, State};
+
+impl From<AbortError> for RootRefusal {
+    fn from(error: AbortError) -> Self {
+        match error {
+            AbortError::Other => Self::OutOfStep,
+            AbortError::TooLate => Self::TooLate,
+            AbortError::AlreadyAborted => Self::AlreadyAborted,
+            AbortError::Compromised => Self::Compromised,
+        }
+    }
+}
+
+impl State {
+    pub(in crate::state) fn root_step(
+        &mut self,
+        stamp: &mut Stamp,
+        step: RotationStep,
+    ) -> Result<Outcome, Refusal> {
+        // Advance the workload index to wake the leader and the nodes that take part in the
+        // rotation.
+        self.workload_index = stamp.index;
+        // Keep the cluster's version index when the rotation advances automatically, so that an
+        // operator's concurrent update does not fail.
+        let keeps_version = matches!(step, RotationStep::Enter(..));
+        match step {
+            RotationStep::Begin(begin) => self.begin_root(stamp, *begin)?,
+            RotationStep::Enter(id, phase) => {
+                let change = self.change_of(id)?;
+                let entered = change.rotation.enter(id, phase, stamp.at.secs());
+                change.rotation = entered.map_err(|_| RootRefusal::OutOfStep)?;
+            }
+            RotationStep::RequestRenewal(id, nodes) => {
+                self.change_of(id)?;
+                return Ok(self.ask(stamp, &nodes));
+            }
+            RotationStep::Acknowledge(node, ack) => return self.acknowledge(node, ack),
+            RotationStep::Abort(id) => self.abort_root(stamp, id)?,
+            RotationStep::Finish(id, phase, tokens) => {
+                self.finish_root(id, phase, tokens.map(|tokens| *tokens))?;
+            }
+            RotationStep::SignBy(external) => {
+                let cluster = self.cluster_mut()?;
+                if cluster.roots.change.is_some() {
+                    return Err(RootRefusal::Running.into());
+                }
+                if external.is_empty() && cluster.root_key.is_none() {
+                    return Err(RootRefusal::NoKey.into());
+                }
+                cluster.roots.external = external;
+            }
+        }
+        let cluster = self.cluster_mut()?;
+        if !keeps_version {
+            (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
+        }
+        let id = cluster.id.object();
+        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "root");
+        Ok(Outcome::Done)
+    }
+
+    fn cluster_mut(&mut self) -> Result<&mut Cluster, Refusal> {
+        Ok(Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?))
+    }
+
+    /// Returns the rotation in progress, provided that it has this ID.
+    fn change_of(&mut self, id: u64) -> Result<&mut Change, Refusal> {
+        let change = self.cluster_mut()?.roots.change.as_deref_mut();
+        let change = change.ok_or(RootRefusal::NoRotation)?;
+        if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
+    }
+
+    fn begin_root(&mut self, stamp: &Stamp, begin: Begin) -> Result<(), Refusal> {
+        self.refuse_old_keys(begin.key.iter())?;
+        let roots = &mut self.cluster_mut()?.roots;
+        let running = roots.change.as_ref().map(|change| &change.rotation);
+        let begun = Rotation::begin(
+            running,
+            begin.id,
+            roots.generation,
+            roots.last_used,
+            begin.mode,
+            stamp.at.secs(),
+        );
+        let rotation = begun.map_err(|error| match error {
+            BeginError::Running { .. } => RootRefusal::Running,
+            BeginError::Exhausted => RootRefusal::Exhausted,
+        })?;
+        if (begin.id, begin.to) != (roots.last_rotation.saturating_add(1), rotation.to) {
+            return Err(RootRefusal::OutOfStep.into());
+        }
+        (roots.last_used, roots.last_rotation) = (begin.to, begin.id);
+        roots.lifetime_secs = begin.lifetime_secs.or(roots.lifetime_secs);
+        let change = Change {
+            rotation,
+            options: begin.options,
+            generation: begin.to,
+            certificate: begin.certificate,
+            key: begin.key,
+            link: begin.link,
+            back_link: begin.back_link,
+            external: begin.external,
+        };
+        let issued = [&change.certificate, &change.link, &change.back_link].map(String::clone);
+        roots.change = Some(Box::new(change));
+        for certificate in issued.iter().filter(|pem| !pem.is_empty()) {
+            self.record_issued(stamp.at, certificate);
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn ask(&mut self, stamp: &Stamp, nodes: &[NodeId]) -> Outcome {
+        for id in nodes {
+            let asked_secs = Some(stamp.at.secs());
+            self.set_trust(*id, |trust| NodeTrust { asked_secs, ..trust });
+        }
+        Outcome::Done
+    }
+
+    /// Asks one node to renew its key and certificate. The request stays pending until a new
+    /// certificate is issued.
+    pub(in crate::state) fn request_renewal(
+        &mut self,
+        stamp: &Stamp,
+        id: NodeId,
+    ) -> Result<Outcome, Refusal> {
+        self.node_or_refuse(id)?;
+        self.workload_index = stamp.index;
+        Ok(self.ask(stamp, &[id]))
+    }
+
+    /// Updates a node's trust state. The node's version index is not bumped, so that an operator's
+    /// concurrent update does not fail during a root CA rotation.
+    fn set_trust(&mut self, id: NodeId, set: impl FnOnce(NodeTrust) -> NodeTrust) {
+        if let Some(node) = self.nodes.get(&id) {
+            let trust = set(node.trust);
+            self.nodes.insert(Node { trust, ..Node::clone(node) });
+        }
+    }
+
+    /// Records the latest phase of the current rotation that a node has acknowledged. A late or
+    /// duplicate acknowledgment has no effect, and one for a phase that has not started is
+    /// rejected.
+    fn acknowledge(&mut self, id: NodeId, ack: Ack) -> Result<Outcome, Refusal> {
+        let rotation = self.change_of(ack.rotation)?.rotation;
+        if Some(ack) > rotation.turn() {
+            return Err(RootRefusal::OutOfStep.into());
+        }
+        self.set_trust(id, |trust| NodeTrust { ack: trust.ack.max(Some(ack)), ..trust });
+        Ok(Outcome::Done)
+    }
+
+    fn abort_root(&mut self, stamp: &Stamp, id: u64) -> Result<(), Refusal> {
+        let next = self.cluster_mut()?.roots.last_rotation.saturating_add(1);
+        let change = self.change_of(id)?;
+        let aborted =
+            change.rotation.abort(id, next, stamp.at.secs()).map_err(RootRefusal::from)?;
+        if let Some(rotation) = aborted {
+            change.rotation = rotation;
+            self.cluster_mut()?.roots.last_rotation = next;
+        } else {
+            self.drop_next()?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the current root CA and abandons the new one. The new root was already cross-signed,
+    /// so it is added to the deny list permanently.
+    fn drop_next(&mut self) -> Result<(), Refusal> {
+        let cluster = self.cluster_mut()?;
+        if let Some(change) = cluster.roots.change.take() {
+            deny(&mut cluster.roots, &change.certificate);
+        }
+        self.forget_root_key();
+        Ok(())
+    }
+
+    fn finish_root(
+        &mut self,
+        id: u64,
+        phase: Phase,
+        tokens: Option<[Sealed; 2]>,
+    ) -> Result<(), Refusal> {
+        let change = self.change_of(id)?;
+        let finish = change.rotation.finish().filter(|_| change.rotation.phase == phase);
+        let Finish { signer, is_denied, .. } = finish.ok_or(RootRefusal::OutOfStep)?;
+        if signer != change.generation {
+            return self.drop_next();
+        }
+        let tokens = tokens.ok_or(RootRefusal::OutOfStep)?;
+        self.refuse_old_keys(tokens.iter())?;
+        let cluster = self.cluster_mut()?;
+        let change = cluster.roots.change.take().ok_or(RootRefusal::NoRotation)?;
+        let old = std::mem::replace(&mut cluster.root_certificate, change.certificate);
+        cluster.root_key = change.key;
+        cluster.roots.external = change.external;
+        [cluster.worker_token, cluster.manager_token] = tokens;
+        cluster.roots.generation = signer;
+        if is_denied {
+            deny(&mut cluster.roots, &old);
+        }
+        // Keep the cross-signed link certificates. They let a node that was offline build a chain
+        // of trust from the last root that it knew to the new one.
+        if change.link.is_empty() {
+            cluster.roots.links.clear();
+        } else {
+            cluster.roots.links.insert(0, change.link);
+            cluster.roots.links.truncate(LINKS_MAX);
+        }
+        self.pending_actions.token_changed();
+        self.pending_actions.root_changed(id);
+        self.forget_root_key();
+        Ok(())
+    }
+
+    /// Schedules the key, token and root CA rotations that are needed when a node stops being a
+    /// manager, because that node knew all of the keys.
+    pub(in crate::state) fn lose_manager(&mut self, index: u64) {
+        let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
+        self.workload_mut().exposed_index = index;
+        self.close_acme_keys();
+        self.pending_actions.after_loss(index, last.saturating_add(1));
+        if let Some(root) =
+            self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())
+        {
+            root.is_known_to_former_manager = true;
+        }
+    }
+
+    /// Requests a data key rotation. Once it completes, the discarded root CA key can no longer be
+    /// decrypted from any log, snapshot or file on a manager.
+    fn forget_root_key(&mut self) {
+        self.wanted_epoch = self.wanted_epoch.max(Epoch(self.epoch.0.saturating_add(1)));
+    }
+
+    /// Rejects a certificate unless it was signed by the current signing root.
+    pub(in crate::state) fn refuse_signer(&self, issuer: Generation) -> Result<(), Refusal> {
+        let cluster = self.cluster.as_ref().ok_or(Refusal::NoCluster)?;
+        if cluster.signer().generation == issuer { Ok(()) } else { Err(RootRefusal::Signer.into()) }
+    }
+
+    /// Returns the roots that a node should trust and what it should do next, or `None` if the node
+    /// does not exist.
+    pub fn trust_update_for(&self, id: NodeId) -> Option<TrustInstructions> {
+        let (cluster, node) = (self.cluster.as_ref()?, self.nodes.get(&id)?);
+        let turn = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
+        let ack = node.trust.ack;
+        Some(TrustInstructions {
+            bundle: cluster.bundle(),
+            ack: turn.filter(|turn| ack < Some(*turn)),
+            is_to_renew: self.is_to_renew(node),
+        })
+    }
+
+    /// Returns whether a node should renew its certificate now, either because it was asked to or
+    /// because its issuer is no longer trusted.
+    pub fn is_to_renew(&self, node: &Node) -> bool {
+        let NodeTrust { issuer, asked_secs, .. } = node.trust;
+        let is_trusted = self.cluster.as_ref().is_none_or(|cluster| cluster.trusts(issuer));
+        asked_secs.is_some() || !is_trusted
+    }
+
+    /// Returns the progress and next step of the current root CA rotation.
+    pub fn root_outlook(
+        &self,
+        leader: Option<NodeId>,
+        now_secs: u64,
+    ) -> Option<RotationOutlook<NodeId>> {
+        let change = self.cluster.as_ref()?.roots.change.as_ref()?;
+        let standing = |node: &Arc<Node>| {
+            let rank = match node.role {
+                Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
+                Role::Manager => RenewalRank::Manager,
+                Role::Worker => RenewalRank::Worker,
+            };
+            let is_here = node.status == NodeStatus::Ready || Some(node.id) == leader;
+            let NodeTrust { issuer, asked_secs, ack, heard_secs, .. } = node.trust;
+            let seen_secs = if is_here { now_secs } else { heard_secs };
+            (node.id, NodeProgress { rank, seen_secs, issuer, asked_secs, ack })
+        };
+        let nodes: BTreeMap<_, _> = self.nodes.values().map(standing).collect();
+        let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
+        let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
+        let is_over = matches!(outlook.step, rotation::RotationAction::Finish(_));
+        if is_over && now_secs < deadline_secs {
+            // Wait for nodes to retire their old keys, because until then a stolen copy of a node's
+            // disk can still be used to authenticate. Do not wait for managers' peer keys while a
+            // manager is down, because peer keys cannot be rotated until it is back.
+            let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
+            let has_old_key = |node: &&Arc<Node>| {
+                (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())
+                    && (node.status == NodeStatus::Ready || Some(node.id) == leader)
+            };
+            let missing: Vec<_> =
+                self.nodes.values().filter(has_old_key).map(|one| one.id).collect();
+            if !missing.is_empty() {
+                return Some(RotationOutlook {
+                    step: rotation::RotationAction::Wait,
+                    missing,
+                    ..outlook
+                });
+            }
+        }
+        Some(outlook)
+    }
+}
+
+fn deny(roots: &mut Roots, certificate: &str) {
+    let Some(digest) = key_digest(certificate) else { return };
+    roots.denied.push(KeyPin(*digest.bytes()));
+    let surplus = roots.denied.len().saturating_sub(DENIED_MAX);
+    roots.denied.drain(..surplus);
+}

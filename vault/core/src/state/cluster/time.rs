@@ -1,0 +1,341 @@
+//! Advances the cluster's time, applies holds, and repairs the state when the time is set back.
+
+use std::fmt;
+use std::sync::Arc;
+
+use coffer_pki::validity::Validity;
+use imbl::OrdSet;
+
+use crate::access::{FOREVER, RefusalKind};
+use crate::acme::ExternalKey;
+use crate::acme::limits::ORDER_SECS;
+use crate::cluster::hold::{Gap, Rewind, TimeChange, TimeHistory};
+use crate::cluster::join_token::{JoinTokenStatus, Token};
+use crate::limits::{HOLD_NS, REVIVED_LISTED_MAX};
+use crate::node::{Node, NodeStatus};
+use crate::secret::trash::DeletedSecret;
+use crate::secret::{Class, Meta, Versioned};
+use crate::service::Service;
+use crate::service::task::Task;
+use crate::state::command::{Action, ClusterAction, NodeAction, Outcome, Refusal};
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+
+/// A function that receives a credential's expiry and its description, and returns the new expiry.
+pub(crate) type ExpiryMap<'a> = dyn FnMut(Timestamp, fmt::Arguments<'_>) -> Timestamp + 'a;
+
+/// The credentials that would work again if the time were set back.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Revived {
+    /// The description and the expiry of up to `REVIVED_LISTED_MAX` of them.
+    pub listed: Vec<(String, Timestamp)>,
+    pub count: u64,
+    /// How much earlier even the credentials from before the jump would expire.
+    pub shortened_ns: u64,
+}
+
+impl From<TimeChange> for Action {
+    fn from(change: TimeChange) -> Self {
+        Self::Cluster(ClusterAction::Time(change))
+    }
+}
+
+impl Action {
+    /// Returns whether each manager computes a digest of its state after applying this action.
+    pub fn compares_states(&self) -> bool {
+        matches!(
+            self,
+            Self::Cluster(ClusterAction::Time(TimeChange::Tick { compares_states: true, .. }))
+        )
+    }
+
+    /// Returns whether the action contains dates, which are wrong once the time has been set back.
+    pub(in crate::state) fn carries_dates(&self) -> bool {
+        matches!(
+            self,
+            Self::Access(_)
+                | Self::Acme(_)
+                | Self::Node(NodeAction::Reenroll(..))
+                | Self::Cluster(ClusterAction::Time(_))
+        )
+    }
+}
+
+impl State {
+    pub fn time_history(&self) -> &TimeHistory {
+        &self.time
+    }
+
+    /// Returns the time to use instead of `now` for anything irreversible. During a hold, or if
+    /// `now` would start one, this is the last time that is not in doubt.
+    pub fn trusted_time(&self, now: Timestamp) -> Timestamp {
+        match self.time.hold {
+            Some(hold) => hold.since.min(now),
+            None if self.is_before_gap(now) => self.clock,
+            None => now,
+        }
+    }
+
+    /// Returns whether `now` lies beyond a gap that the log does not contain yet. Until it does, the
+    /// ages in this state are misleading.
+    pub fn is_before_gap(&self, now: Timestamp) -> bool {
+        now.since(self.clock) > HOLD_NS
+    }
+
+    /// Lists the expired credentials that would work again if the time went from `now` back to `to`.
+    pub fn revived_at(&self, now: Timestamp, to: Timestamp) -> Revived {
+        let rewind = self.time.rewind(now, to);
+        let mut revived = Revived { shortened_ns: rewind.unexplained_ns, ..Revived::default() };
+        self.clone().map_expiries(&mut |until, description| {
+            let moved = rewind.expiry(until);
+            let is_revived = until <= now && moved > to;
+            revived.count = revived.count.saturating_add(is_revived.into());
+            if is_revived && revived.listed.len() < REVIVED_LISTED_MAX {
+                revived.listed.push((description.to_string(), moved));
+            }
+            until
+        });
+        revived
+    }
+
+    /// Moves the cluster's time forward to a command's timestamp.
+    pub(in crate::state) fn advance_time(&mut self, at: Timestamp) {
+        let step_ns = at.since(self.clock);
+        if step_ns > HOLD_NS && self.cluster.is_some() {
+            self.record_gap(at);
+        } else {
+            self.time.count_running_time(step_ns);
+        }
+        self.clock = self.clock.max(at);
+        self.share_hold();
+    }
+
+    fn record_gap(&mut self, to: Timestamp) {
+        let mut earlier_expiries = OrdSet::new();
+        self.map_expiries(&mut |until, _| {
+            earlier_expiries.extend((to..FOREVER).contains(&until).then_some(until));
+            until
+        });
+        let length_ns = to.since(self.clock);
+        self.time.record_gap(Gap { from: self.clock, to, earlier_expiries });
+        // The gap does not count as time that a node was away or was waited for. Otherwise, a root
+        // rotation would stop waiting for the node, and its tasks would be given up.
+        let cluster = self.cluster.as_mut().map(Arc::make_mut);
+        if let Some(change) = cluster.and_then(|cluster| cluster.roots.change.as_mut()) {
+            let since = Timestamp::from_secs(change.rotation.since_secs);
+            change.rotation.since_secs = since.plus(length_ns).secs();
+        }
+        self.change_nodes(|node| {
+            if node.status != NodeStatus::Ready && node.trust.heard_secs > 0 {
+                let heard = Timestamp::from_secs(node.trust.heard_secs);
+                node.trust.heard_secs = heard.plus(length_ns).secs();
+            }
+        });
+    }
+
+    /// Tells the policy whether there is a hold.
+    pub(in crate::state) fn share_hold(&mut self) {
+        if self.policy.is_on_hold != self.time.hold.is_some() {
+            Arc::make_mut(&mut self.policy).is_on_hold = self.time.hold.is_some();
+        }
+    }
+
+    pub(in crate::state) fn change_time(
+        &mut self,
+        stamp: &mut Stamp,
+        change: TimeChange,
+    ) -> Result<Outcome, Refusal> {
+        match change {
+            TimeChange::Tick { lead_ns, compares_states: _ } => {
+                self.time.record_lead(self.clock, lead_ns);
+                self.replace_future_certificates(stamp, self.clock.minus(lead_ns));
+            }
+            TimeChange::SetBack(to) if to < self.clock => {
+                let from = self.clock.to_second();
+                stamp.audit(format!("set the time back from {from} to {}", to.to_second()));
+                stamp.at = to;
+                self.set_back(to);
+                self.replace_future_certificates(stamp, to);
+            }
+            TimeChange::SetBack(_) => {}
+            TimeChange::EndHold if self.time.is_ahead => {
+                let text = "the hold cannot end while the cluster's time is ahead of the managers' clocks. Correct the clocks or, if they are right, run: coffer swarm time --set-back";
+                return Err(RefusalKind::Invalid.because(text).into());
+            }
+            TimeChange::EndHold => {
+                stamp.audit("ended the hold".to_owned());
+                self.time.hold = None;
+            }
+        }
+        self.share_hold();
+        Ok(Outcome::Done)
+    }
+
+    /// Has the certificates replaced that were issued by a clock that has since been set back.
+    fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
+        let is_future = |node: &&Arc<Node>| {
+            node.trust.asked_secs.is_none()
+                && Validity::of_first(node.certificate.as_bytes())
+                    .is_some_and(|validity| validity.not_before_secs > now.secs())
+        };
+        let nodes: Vec<_> = self.nodes.values().filter(is_future).map(|node| node.id).collect();
+        if !nodes.is_empty() {
+            self.ask(stamp, &nodes);
+            self.workload_index = self.index;
+        }
+        if self.workload.records.has_archived_until(now.secs()) {
+            self.workload_mut().records.unarchive(now.secs());
+        }
+        let is_future =
+            |serial| self.workload.certificate(serial)?.is_future(now.secs()).then_some(());
+        if self
+            .workload
+            .holdings
+            .values()
+            .any(|held| held.report.serial.and_then(is_future).is_some())
+        {
+            self.notify_all_tasks();
+        }
+    }
+
+    fn set_back(&mut self, to: Timestamp) {
+        let rewind = self.time.rewind(self.clock, to);
+        let mut unmoved = OrdSet::new();
+        self.map_expiries(&mut |until, _| {
+            let moved = rewind.expiry(until);
+            unmoved.extend((moved >= to && rewind.predates_gap(until)).then_some(moved));
+            moved
+        });
+        self.rewind_cluster(&rewind);
+        self.rewind_workloads(&rewind);
+        Arc::make_mut(&mut self.acme).limit_order_expiries(to.secs().saturating_add(ORDER_SECS));
+        for class in [Class::Secret, Class::Config] {
+            for object in self.of_class(class).clone().iter() {
+                self.values_mut(class).insert(rewound(object, &rewind));
+            }
+        }
+        for deleted in self.trash.clone().oldest_first() {
+            let secret = rewound(&deleted.secret, &rewind);
+            self.trash.insert(DeletedSecret { secret, driver: deleted.driver.clone() });
+        }
+        self.time.begin_era(to, unmoved);
+        self.clock = to;
+        self.workload_index = self.index;
+        self.delivery_index = self.index;
+        self.catalog_index = self.index;
+    }
+
+    /// Visits everything that grants access until a date.
+    fn map_expiries(&mut self, map: &mut ExpiryMap<'_>) {
+        Arc::make_mut(&mut self.policy).map_expiries(map);
+        for token in self.tokens.clone().iter() {
+            let is_usable = token.status(Timestamp::default()) == JoinTokenStatus::Valid;
+            if let Some(until) = token.expires_at.filter(|_| is_usable) {
+                let expires_at = Some(map(until, format_args!("join token {}", token.id)));
+                self.tokens.insert(Token { expires_at, ..Token::clone(token) });
+            }
+        }
+        for key in Arc::clone(&self.acme).keys_after(None) {
+            let until = Timestamp::from_secs(key.expiry_secs);
+            let expiry_secs = map(until, format_args!("ACME key {}", key.id)).secs();
+            Arc::make_mut(&mut self.acme)
+                .put_key(ExternalKey { expiry_secs, ..ExternalKey::clone(key) });
+        }
+        self.change_nodes(|node| {
+            let until = Timestamp::from_secs(node.trust.rejoin_deadline_secs);
+            let until = map(until, format_args!("re-enrollment of node {}", node.name()));
+            node.trust.rejoin_deadline_secs = until.secs();
+        });
+    }
+
+    fn change_nodes(&mut self, mut change: impl FnMut(&mut Node)) {
+        for node in self.nodes.clone().values() {
+            let mut node = Node::clone(node);
+            change(&mut node);
+            self.nodes.insert(node);
+        }
+    }
+
+    fn rewind_cluster(&mut self, rewind: &Rewind) {
+        self.change_nodes(|node| {
+            rewind_meta(&mut node.meta, rewind);
+            node.trust.heard_secs = rewind.event_secs(node.trust.heard_secs);
+            node.trust.asked_secs = node.trust.asked_secs.map(|secs| rewind.event_secs(secs));
+        });
+        let Some(cluster) = self.cluster.as_mut().map(Arc::make_mut) else { return };
+        rewind_meta(&mut cluster.meta, rewind);
+        cluster.roots.resumed_at_secs = rewind.event_secs(cluster.roots.resumed_at_secs);
+        if let Some(change) = &mut cluster.roots.change {
+            change.rotation.since_secs = rewind.event_secs(change.rotation.since_secs);
+        }
+        let backups = &mut cluster.backups;
+        let events = [&mut backups.set_at]
+            .into_iter()
+            .chain(backups.pending.iter_mut().map(|backup| &mut backup.at))
+            .chain(backups.completed.iter_mut().map(|backup| &mut backup.at))
+            .chain(backups.failed.iter_mut().map(|backup| &mut backup.at))
+            .chain(cluster.audit.managers.values_mut().map(|heads| &mut heads.at))
+            .chain(cluster.audit.findings.iter_mut().map(|finding| &mut finding.at))
+            .chain(
+                cluster.webhook.iter_mut().flat_map(|it| &mut Arc::make_mut(it).status.dropped_at),
+            );
+        events.for_each(|at| *at = rewind.event(*at));
+    }
+
+    fn rewind_workloads(&mut self, rewind: &Rewind) {
+        for service in self.services.clone().iter() {
+            let mut service = Service::clone(service);
+            rewind_meta(&mut service.meta, rewind);
+            if let Some(update) = &mut service.update {
+                update.started_at = rewind.event(update.started_at);
+                update.ended_at = update.ended_at.map(|at| rewind.event(at));
+            }
+            self.services.insert(service.id.object(), Arc::new(service));
+        }
+        for task in self.tasks.clone().iter() {
+            let mut task = Task::clone(task);
+            let events = [&mut task.created_at, &mut task.status.at].into_iter();
+            let events = events.chain(&mut task.started).chain(&mut task.stopping_since);
+            events.for_each(|at| *at = rewind.event(*at));
+            self.tasks.insert(task);
+        }
+        if let Some(authority) = self.workload_mut().authority.as_mut().map(Arc::make_mut) {
+            authority.changed_secs = rewind.event_secs(authority.changed_secs);
+        }
+    }
+}
+
+fn rewind_meta(meta: &mut Meta, rewind: &Rewind) {
+    meta.created_at = rewind.event(meta.created_at);
+    meta.updated_at = rewind.event(meta.updated_at);
+}
+
+/// Returns a secret or config with its dates and its schedule moved.
+fn rewound(before: &Versioned, rewind: &Rewind) -> Versioned {
+    let mut object = before.clone();
+    rewind_meta(&mut object.meta, rewind);
+    for version in object.versions.iter_mut() {
+        version.created_at = rewind.event(version.created_at);
+    }
+    if before.versions.lifecycle().is_none() {
+        return object;
+    }
+    object.change_lifecycle(|lifecycle| {
+        let events = lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut());
+        events.for_each(|at| *at = rewind.event(*at));
+        for (number, at) in &mut lifecycle.deleted {
+            // A deletion that is still to come keeps its date if the version predates the jump.
+            let is_new = before.version(*number).is_some_and(|it| it.created_at > rewind.to);
+            if *at <= rewind.from || is_new {
+                *at = rewind.expiry(*at);
+            }
+        }
+        if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
+            let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
+            rotation.next_at = rotation.next_at.min(latest);
+            let events = [&mut rotation.step_at].into_iter().chain(&mut rotation.last_at);
+            events.chain(&mut rotation.retry_at).for_each(|at| *at = rewind.event(*at));
+        }
+    });
+    object
+}

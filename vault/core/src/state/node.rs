@@ -1,0 +1,475 @@
+//! Applies node actions: joins, certificate renewals, role changes and removals.
+
+pub(super) mod seats;
+pub(super) mod table;
+
+use std::sync::Arc;
+
+use super::{Stamp, State, not_found};
+use crate::cluster::reenrollment::may_reenroll;
+use crate::cluster::root::NodeTrust;
+use crate::id::NodeId;
+use crate::keys::seal::Sealed;
+use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
+use crate::node::seat::Seat;
+use crate::node::{
+    ConfirmedAttributes, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
+    WorkerDescription,
+};
+use crate::service::volume::VolumeReport;
+use crate::state::command::{Issued, ManagerDescription, NodeUpdate, ObjectKind, Outcome, Refusal};
+use crate::state::event::{EventAction, changes_of_node};
+use crate::time::Timestamp;
+
+impl State {
+    /// Admits a node. If the key and token are already known, this is a retry or a duplicate
+    /// request, so the node keeps its ID and the token's use count does not increase.
+    pub(super) fn admit_node(&mut self, stamp: &mut Stamp, node: Node) -> Result<Outcome, Refusal> {
+        let id = node.id;
+        if let Some(known) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
+            let is_same = (known.role, known.token) == (node.role, node.token);
+            let known = known.id.object();
+            return if is_same {
+                Ok(Outcome::Created(vec![known]))
+            } else {
+                Err(Refusal::KeyTaken)
+            };
+        }
+        let token = node.token.and_then(|token| self.tokens.get(token));
+        if let Some(again) = token.and_then(|token| token.returning) {
+            return self.readmit_node(stamp, again, node);
+        }
+        if self.nodes.contains(&id) || self.removed.contains_key(&id) {
+            return Err(Refusal::NameTaken { kind: ObjectKind::Node, name: id.to_string() });
+        }
+        if node.role == Role::Manager && node.engine.is_some() {
+            return Err(Refusal::NodeIsEngine { id });
+        }
+        if self.nodes.len() >= NODES_MAX {
+            return Err(Refusal::TooManyNodes { max: NODES_MAX });
+        }
+        if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
+            // Wait until the manager token has been rotated. Otherwise a removed manager could
+            // rejoin with the token that it knew.
+            return Err(Refusal::TokenChanges);
+        }
+        self.refuse_signer(node.trust.issuer)?;
+        if let Some(token) = node.token {
+            self.tokens.spend(token, node.role, stamp.at)?;
+        }
+        // Only a worker's self-reported attributes need confirmation. A manager has every secret
+        // anyway, so its first description of itself is trusted.
+        let confirmed = (node.role == Role::Worker).then(ConfirmedAttributes::default);
+        // Use the log index as the Raft ID. No other entry has this index, so no ID is ever used
+        // twice.
+        let raft_id = (node.role == Role::Manager).then_some(stamp.index);
+        // Mark the node as just seen, so that a root CA rotation waits for it while it is still
+        // joining.
+        let trust = NodeTrust { heard_secs: stamp.at.secs(), ..node.trust };
+        let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
+        stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
+        self.record_issued(stamp.at, &joined.certificate);
+        self.nodes.insert(joined);
+        self.workload_index = stamp.index;
+        Ok(Outcome::Created(vec![id.object()]))
+    }
+
+    /// Rejects a new node if the cluster is full, or if the remaining slots are reserved for
+    /// managers. This check runs before a certificate is issued. When the log entry is applied,
+    /// only the overall limit is checked.
+    pub fn check_node_limit(&self, role: Role) -> Result<(), Refusal> {
+        let max = match role {
+            Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
+            Role::Manager => NODES_MAX,
+        };
+        if self.nodes.len() >= max { Err(Refusal::TooManyNodes { max }) } else { Ok(()) }
+    }
+
+    /// Restores the identity of a worker that lost its files. Its old credentials stop working.
+    fn readmit_node(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        node: Node,
+    ) -> Result<Outcome, Refusal> {
+        let before = self.node_or_refuse(id)?;
+        if before.role == Role::Manager {
+            return Err(Refusal::NodeIsManager { id });
+        }
+        self.refuse_signer(node.trust.issuer)?;
+        if let Some(token) = node.token {
+            self.tokens.spend(token, node.role, stamp.at)?;
+        }
+        self.revoke_certificates(stamp.at, id, None);
+        self.record_issued(stamp.at, &node.certificate);
+        let Node {
+            pins, certificate, certificate_expiry_secs, token, level, engine, trust, ..
+        } = node;
+        let status = NodeStatus::Down;
+        self.change_node(
+            stamp,
+            Node {
+                level,
+                status,
+                pins,
+                certificate,
+                certificate_expiry_secs,
+                token,
+                engine,
+                trust,
+                ..before
+            },
+        );
+        self.workload_index = stamp.index;
+        Ok(Outcome::Created(vec![id.object()]))
+    }
+
+    /// Allows a node to reconnect until `until_secs`, no matter how long ago its certificate
+    /// expired.
+    pub(super) fn reenroll(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        until_secs: u64,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        let trust = NodeTrust { rejoin_deadline_secs: until_secs, ..node.trust };
+        self.change_node(stamp, Node { trust, ..node });
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Records that the whole cluster has just come back from being powered off. This is assumed
+    /// when a manager renews an expired certificate even though no leader has marked it as down or
+    /// recorded its status since the certificate expired.
+    fn detect_cluster_downtime(&mut self, at: Timestamp, node: &Node) {
+        let now_secs = at.secs();
+        let last_secs = node.certificate_expiry_secs.max(node.trust.rejoin_deadline_secs);
+        let Some(cluster) = self.cluster.as_mut() else { return };
+        let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
+        if node.role == Role::Manager && last_secs < now_secs && !was_missed {
+            let resumed_at_secs = cluster.roots.resumed_at_secs;
+            // The grace period for expired certificates starts when the first manager comes back.
+            // Managers that come back later do not extend it.
+            if may_reenroll(node, resumed_at_secs, now_secs).is_err() {
+                Arc::make_mut(cluster).roots.resumed_at_secs = now_secs;
+            }
+        }
+    }
+
+    pub(super) fn renew_node(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        issued: Issued,
+        proven: Option<KeyPin>,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        if node.role != issued.role {
+            return Err(Refusal::RoleChanged { id });
+        }
+        if self.nodes.with_key(issued.pin).is_some_and(|other| other.id != id) {
+            return Err(Refusal::KeyTaken);
+        }
+        self.refuse_signer(issued.issuer)?;
+        let mut pins = match proven {
+            Some(proven) if !node.accepts_key(proven) => return Err(Refusal::KeyRetired { id }),
+            // Keep the key in use, and drop any key that was certified earlier but never used.
+            Some(proven) => vec![proven],
+            // Older log entries do not record which key was used.
+            None => node.pins.clone(),
+        };
+        self.detect_cluster_downtime(stamp.at, &node);
+        pins.retain(|pin| *pin != issued.pin);
+        pins.push(issued.pin);
+        let surplus = pins.len().saturating_sub(PINS_MAX);
+        pins.drain(..surplus);
+        let Issued { certificate, expiry_secs: certificate_expiry_secs, request, issuer, .. } =
+            issued;
+        self.record_issued(stamp.at, &certificate);
+        let engine = node.engine.as_ref().map(|_| Engine { request });
+        let trust = NodeTrust { issuer, asked_secs: None, ..node.trust };
+        let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
+        let node = Node { seat, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
+        self.change_node(stamp, node);
+        Ok(Outcome::Done)
+    }
+
+    /// Returns whether the key that a node authenticated with (`proven`) is its newest key, and the
+    /// node still has older keys that can now be retired.
+    pub fn has_former_keys(&self, id: NodeId, proven: KeyPin) -> bool {
+        let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven);
+        self.node(id).is_some_and(is_newest)
+    }
+
+    pub(super) fn retire_old_keys(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        proven: KeyPin,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        // Check that the key is still the newest, because another renewal may have been applied
+        // first.
+        if node.pins.last() == Some(&proven) {
+            // Keep the version index, so that a certificate renewal does not make an operator's
+            // update fail.
+            self.put_node(stamp, Node { pins: vec![proven], ..node });
+            self.workload_index = stamp.index;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn describe_manager(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        place: ManagerDescription,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        let ManagerDescription { addr, hostname, engine_version, level, machine } = place;
+        let is_whole = machine.is_some();
+        let machine = machine.unwrap_or_else(|| node.machine.clone());
+        let confirmed = confirmed_before(&node, &hostname, &machine);
+        let placed = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
+        if is_whole {
+            // Keep the version index, so that a manager's restart does not make an operator's
+            // update fail.
+            self.put_node(stamp, placed);
+        } else {
+            self.change_node(stamp, placed);
+        }
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Records a worker's description. Managers use a different action, and Raft tracks their
+    /// reachability.
+    pub(super) fn describe_node(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        said: WorkerDescription,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        let is_known = node.status == NodeStatus::Ready && said.matches_record(&node);
+        if node.role == Role::Manager || is_known {
+            return Ok(Outcome::Done);
+        }
+        let WorkerDescription { hostname, engine_version, level, machine } = said;
+        let confirmed = confirmed_before(&node, &hostname, &machine);
+        let status = NodeStatus::Ready;
+        // Keep the version index, so that a node connecting does not make an operator's update
+        // fail.
+        let changed = Node { hostname, engine_version, level, status, machine, confirmed, ..node };
+        self.put_node(stamp, changed);
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Confirms the hostname and labels that the operator reviewed. If the node has since reported
+    /// different values, the new values remain unconfirmed.
+    pub(super) fn confirm_node(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        known: ConfirmedAttributes,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        self.change_node(stamp, Node { confirmed: Some(known), ..node });
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn update_node(
+        &mut self,
+        stamp: &mut Stamp,
+        update: NodeUpdate,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(update.id)?;
+        if update.expected.is_some_and(|expected| expected != node.meta.version_index) {
+            return Err(Refusal::OutOfSequence);
+        }
+        let role = update.role.unwrap_or_else(|| node.desired_role());
+        let node = self.with_desired_role(stamp, node, role)?;
+        let availability = update.availability.unwrap_or(node.availability);
+        let labels = update.labels.unwrap_or_else(|| node.labels.clone());
+        let changed = Node { availability, labels, ..node };
+        self.change_node(stamp, changed);
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn remove_node(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        is_forced: bool,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        if node.role == Role::Manager {
+            return Err(Refusal::NodeIsManager { id });
+        }
+        if node.status == NodeStatus::Ready && !is_forced {
+            return Err(Refusal::NodeIsNotDown { id });
+        }
+        self.revoke_certificates(stamp.at, id, None);
+        self.nodes.remove(&id);
+        self.volume_reports.set(id, VolumeReport::default());
+        self.forget_removed(self.trusted_time(stamp.at).secs());
+        self.removed.insert(id, node.certificate_expiry_secs);
+        stamp.event(ObjectKind::Node, EventAction::Remove, id.object(), node.hostname.as_str());
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Deletes the records of removed nodes whose certificates expired long ago. Most calls find
+    /// nothing to delete.
+    fn forget_removed(&mut self, now_secs: u64) {
+        let is_over = |end: u64| end.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
+        let over = self.removed.iter().filter(|(_, end)| is_over(**end));
+        for id in over.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.removed.remove(&id);
+        }
+    }
+
+    pub(super) fn force_new_cluster(&mut self, stamp: &mut Stamp, left: NodeId) -> Outcome {
+        let others: Vec<_> = self.managers().filter(|node| node.id != left).cloned().collect();
+        for other in others {
+            self.revoke_certificates(stamp.at, other.id, Some(Role::Manager));
+            let fenced = Node {
+                role: Role::Worker,
+                raft_id: None,
+                seat: Seat::default(),
+                status: NodeStatus::Down,
+                pins: Vec::new(),
+                ..Node::clone(&other)
+            };
+            self.change_node(stamp, fenced);
+        }
+        if let Ok(own) = self.node_or_refuse(left) {
+            // Reset the node's Raft membership state, which cancels any pending demotion. The
+            // caller then registers a new peer key.
+            self.nodes.insert(Node { seat: Seat::default(), ..own });
+        }
+        self.lose_manager(stamp.index);
+        self.tokens.revoke_known(stamp.at, Some(Role::Manager));
+        self.workload_index = stamp.index;
+        Outcome::Done
+    }
+
+    pub(super) fn report_nodes(
+        &mut self,
+        stamp: &mut Stamp,
+        reports: Vec<(NodeId, NodeStatus)>,
+    ) -> Outcome {
+        for (id, status) in reports {
+            let Some(node) = self.nodes.get(&id).filter(|node| node.status != status) else {
+                continue;
+            };
+            // Keep the version index, so that a status change does not make an operator's update
+            // fail.
+            let mut changed = Node { status, ..Node::clone(node) };
+            changed.trust.heard_secs = stamp.at.secs();
+            self.put_node(stamp, changed);
+            self.workload_index = stamp.index;
+        }
+        Outcome::Done
+    }
+
+    pub(super) fn rotate_token(
+        &mut self,
+        stamp: &mut Stamp,
+        role: Role,
+        sealed: Sealed,
+    ) -> Result<Outcome, Refusal> {
+        self.refuse_old_keys([&sealed].into_iter())?;
+        let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
+        let cluster = Arc::make_mut(cluster);
+        match role {
+            Role::Worker => cluster.worker_token = sealed,
+            Role::Manager => {
+                cluster.manager_token = sealed;
+                self.pending_actions.token_changed();
+            }
+        }
+        cluster.meta.version_index = stamp.index;
+        cluster.meta.updated_at = stamp.at;
+        let id = cluster.id.object();
+        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the node whose record lists this public key.
+    pub fn node_with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
+        self.nodes.with_key(pin)
+    }
+
+    /// Returns all nodes whose record has the manager role.
+    pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes.values().filter(|node| node.role == Role::Manager)
+    }
+
+    /// Returns the manager that has this address, ignoring the node `besides`.
+    pub fn manager_at(&self, besides: NodeId, addr: &str) -> Option<NodeId> {
+        let mut others = self.managers().filter(|node| node.id != besides);
+        others.find(|node| node.addr == addr).map(|node| node.id)
+    }
+
+    /// Finds a node by full ID, or by a unique hostname or ID prefix. Hostnames do not take
+    /// precedence over IDs, because a node could otherwise impersonate another through its choice
+    /// of name.
+    pub fn find_node(&self, reference: &str) -> Result<&Arc<Node>, Refusal> {
+        if let Some(node) = NodeId::parse(reference).ok().and_then(|id| self.nodes.get(&id)) {
+            return Ok(node);
+        }
+        let fits = |node: &&Arc<Node>| {
+            let is_meant = node.hostname == reference || node.id.as_str().starts_with(reference);
+            is_meant && !reference.is_empty()
+        };
+        let found: Vec<_> = self.nodes.values().filter(fits).take(NODES_NAMED_MAX).collect();
+        let reference = reference.to_owned();
+        match found.as_slice() {
+            [] => Err(Refusal::NotFound { kind: ObjectKind::Node, reference }),
+            [node] => Ok(node),
+            several => {
+                let named = several.iter().map(|node| format!("{} ({})", node.id, node.hostname));
+                Err(Refusal::AmbiguousNode { reference, nodes: named.collect() })
+            }
+        }
+    }
+
+    pub(super) fn node_or_refuse(&self, id: NodeId) -> Result<Node, Refusal> {
+        let found = self.nodes.get(&id).map(|node| Node::clone(node));
+        found.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
+    }
+
+    pub(super) fn change_node(&mut self, stamp: &mut Stamp, mut node: Node) {
+        node.meta.version_index = stamp.index;
+        node.meta.updated_at = stamp.at;
+        self.put_node(stamp, node);
+    }
+
+    /// Replaces a node's record and emits an event that lists the changes.
+    fn put_node(&mut self, stamp: &mut Stamp, node: Node) {
+        let before = self.nodes.get(&node.id);
+        let changes = before.and_then(|before| changes_of_node(before, &node));
+        stamp.event_with_changes(
+            ObjectKind::Node,
+            EventAction::Update,
+            node.id.object(),
+            node.hostname.as_str(),
+            changes,
+        );
+        self.nodes.insert(node);
+    }
+}
+
+/// Returns the confirmed attributes to store for a node that now reports this hostname and machine.
+/// A node that needed no confirmation, such as a manager, is trusted only as long as it keeps
+/// reporting the same hostname and labels.
+fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<ConfirmedAttributes> {
+    let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
+    let stays = is_same || node.hostname.is_empty();
+    node.confirmed.clone().or_else(|| (!stays).then(|| node.reported()))
+}

@@ -1,0 +1,104 @@
+//! Applies role changes, and changes to each manager's Raft membership state (its `Seat`).
+
+use crate::cluster::root::NodeTrust;
+use crate::id::NodeId;
+use crate::node::membership::RecordedManager;
+use crate::node::seat::{Demotion, Seat, SeatChange};
+use crate::node::{Node, Role};
+use crate::state::command::{Outcome, Refusal};
+use crate::state::{Stamp, State};
+
+impl State {
+    /// Returns a node's record, updated to reflect an operator's request to give the node this
+    /// role.
+    pub(in crate::state) fn with_desired_role(
+        &self,
+        stamp: &Stamp,
+        node: Node,
+        role: Role,
+    ) -> Result<Node, Refusal> {
+        let id = node.id;
+        let demotion = match (node.role, node.seat.demotion, role) {
+            (Role::Worker, _, Role::Manager) if node.engine.is_some() => {
+                return Err(Refusal::NodeIsEngine { id });
+            }
+            // A promoted node's attributes need no confirmation, because a manager receives every
+            // secret anyway. The same applies to a node that joins as a manager.
+            (Role::Worker, _, Role::Manager) => {
+                return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
+            }
+            (Role::Manager, None, Role::Worker) => {
+                let stays = |other: &Node| other.id != id && other.seat.demotion.is_none();
+                if !self.managers().any(|other| stays(other)) {
+                    return Err(Refusal::LastManager);
+                }
+                Some(Demotion::Requested)
+            }
+            (Role::Manager, Some(Demotion::Started), Role::Manager) => {
+                return Err(Refusal::DemotionInProgress { id });
+            }
+            (Role::Manager, _, Role::Manager) => None,
+            (_, demotion, Role::Worker) => demotion,
+        };
+        Ok(Node { seat: Seat { demotion, ..node.seat }, ..node })
+    }
+
+    pub(in crate::state) fn change_seat(
+        &mut self,
+        stamp: &mut Stamp,
+        id: NodeId,
+        raft_id: u64,
+        change: SeatChange,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        let seat = node.seat.after(change).filter(|_| node.raft_id == Some(raft_id));
+        let node = Node { seat: seat.ok_or(Refusal::OutOfSequence)?, ..node };
+        if change == SeatChange::FinishDemotion {
+            self.finish_demotion(stamp, node);
+        } else {
+            self.nodes.insert(node);
+        }
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Completes a manager's demotion to worker, and schedules the rotation of the keys and tokens
+    /// that it had access to.
+    fn finish_demotion(&mut self, stamp: &mut Stamp, node: Node) {
+        self.lose_manager(stamp.index);
+        self.tokens.revoke_known(stamp.at, Some(Role::Manager));
+        self.revoke_certificates(stamp.at, node.id, Some(Role::Manager));
+        // The node's certificate is now revoked, so it needs a new one even if it is promoted again
+        // immediately.
+        let trust = NodeTrust { asked_secs: Some(stamp.at.secs()), ..node.trust };
+        self.change_node(stamp, Node { role: Role::Worker, raft_id: None, trust, ..node });
+        let admitted = self.managers().filter(|other| other.seat.peer_key.is_some());
+        for other in admitted.cloned().collect::<Vec<_>>() {
+            let seat = Seat { unseen_removal: Some(stamp.index), ..other.seat };
+            self.nodes.insert(Node { seat, ..Node::clone(&other) });
+        }
+    }
+
+    /// Returns each manager's node ID, Raft ID, name, address and recorded membership state, so
+    /// that they can be compared with the actual Raft membership.
+    pub fn recorded_managers(&self) -> Vec<RecordedManager> {
+        let recorded = self.managers().filter_map(|node| {
+            let (name, addr) = (node.name().to_owned(), node.addr.clone());
+            Some(RecordedManager {
+                raft_id: node.raft_id?,
+                id: node.id,
+                name,
+                addr,
+                seat: node.seat,
+            })
+        });
+        recorded.collect()
+    }
+
+    /// Returns whether this state has applied a manager's removal. A Raft ID is the index of the
+    /// entry that assigned it, so the manager was removed if the state is past that index and the
+    /// node no longer has the ID.
+    pub fn has_removed(&self, id: NodeId, raft_id: u64) -> bool {
+        self.index >= raft_id && self.node(id).is_none_or(|node| node.raft_id != Some(raft_id))
+    }
+}

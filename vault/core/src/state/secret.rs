@@ -1,0 +1,562 @@
+//! Creates, rotates, activates, rolls back, destroys and removes secrets and configs. Each command
+//! is atomic. Functions named after secrets also handle configs, depending on `class`.
+
+pub(super) mod canaries;
+pub(super) mod expiry;
+pub(super) mod granted_files;
+pub(super) mod held;
+pub(super) mod holdings;
+pub(super) mod rotation;
+pub(super) mod spread;
+pub(super) mod standby;
+pub(super) mod transfer;
+pub(super) mod trash;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::consul_kv::check_key_settings;
+use super::secret::canaries::require_untried;
+use super::secret::expiry::ExpiryIndex;
+use super::secret::granted_files::refuse_object_template;
+use super::{Stamp, State, no_version, not_found};
+use crate::cluster::Cluster;
+use crate::consul_kv::is_key;
+use crate::id::ObjectId;
+use crate::keys::seal::{Epoch, Kind, Sealed};
+use crate::limits::VERSION_LABELS_MAX;
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
+use crate::secret::canary::CanaryResult;
+use crate::secret::expiry::ExpiryChange;
+use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::service::Grant;
+use crate::state::command::{
+    DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
+    UpdateObject,
+};
+use crate::state::event::EventAction;
+use crate::state::table::Table;
+
+/// The table of either secrets or configs, with a running total of their memory usage.
+#[derive(Clone, Debug)]
+pub struct Values {
+    class: Class,
+    table: Table<Versioned>,
+    /// The secrets that have a rotation schedule.
+    scheduled: imbl::OrdSet<ObjectId>,
+    memory_bytes: u64,
+    /// The number of values sealed under each epoch.
+    by_epoch: imbl::OrdMap<u32, u64>,
+    /// The objects that have a canary in progress.
+    canaries: imbl::OrdSet<ObjectId>,
+    pub(super) expiring: ExpiryIndex,
+}
+
+impl Values {
+    pub(super) fn of(class: Class) -> Self {
+        let (by_epoch, canaries) = (imbl::OrdMap::new(), imbl::OrdSet::new());
+        Self {
+            class,
+            table: Table::default(),
+            scheduled: imbl::OrdSet::new(),
+            memory_bytes: 0,
+            by_epoch,
+            canaries,
+            expiring: ExpiryIndex::default(),
+        }
+    }
+
+    pub(super) fn table(&self) -> &Table<Versioned> {
+        &self.table
+    }
+
+    pub(super) fn canaries(&self) -> impl Iterator<Item = &Arc<Versioned>> {
+        self.canaries.iter().filter_map(|id| self.table.get(*id))
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
+    pub(super) fn sealed_before(&self, epoch: Epoch) -> u64 {
+        self.by_epoch.range(..epoch.0).map(|(_, count)| *count).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn insert(&mut self, object: Versioned) {
+        self.memory_bytes = self.memory_bytes.saturating_add(object.memory_bytes());
+        for version in &object.versions {
+            let count = self.by_epoch.entry(version.sealed.epoch.0).or_default();
+            *count = count.saturating_add(1);
+        }
+        if object.rotation().is_some() {
+            self.scheduled.insert(object.id);
+        } else {
+            self.scheduled.remove(&object.id);
+        }
+        if object.canary > 0 {
+            self.canaries.insert(object.id);
+        } else {
+            self.canaries.remove(&object.id);
+        }
+        let object = Arc::new(object);
+        if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
+            self.forget(&before);
+        }
+        self.expiring.insert(&object);
+    }
+
+    fn remove(&mut self, id: ObjectId) {
+        self.scheduled.remove(&id);
+        self.canaries.remove(&id);
+        if let Some(before) = self.table.remove(id) {
+            self.forget(&before);
+        }
+    }
+
+    /// Subtracts a removed or replaced object from the totals.
+    fn forget(&mut self, before: &Versioned) {
+        self.expiring.remove(before);
+        self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
+        for version in &before.versions {
+            let epoch = version.sealed.epoch.0;
+            let left = self.by_epoch.get(&epoch).map_or(0, |count| count.saturating_sub(1));
+            if left == 0 {
+                self.by_epoch.remove(&epoch)
+            } else {
+                self.by_epoch.insert(epoch, left)
+            };
+        }
+    }
+
+    pub(super) fn get(&self, id: ObjectId) -> Result<&Arc<Versioned>, Refusal> {
+        self.table.get(id).ok_or_else(|| not_found(self.class, id))
+    }
+
+    fn kind(&self) -> ObjectKind {
+        self.class.into()
+    }
+}
+
+/// Rejects a request that names an object twice, since it is unclear which entry should win.
+fn named_once(values: &Values, ids: impl Iterator<Item = ObjectId>) -> Result<(), Refusal> {
+    let mut seen = BTreeSet::new();
+    for id in ids {
+        if !seen.insert(id) {
+            let name = values.get(id)?.name.clone();
+            return Err(Refusal::NamedTwice { kind: values.kind(), name });
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    /// Returns the secrets that have a rotation schedule.
+    pub fn scheduled(&self) -> impl Iterator<Item = &Arc<Versioned>> {
+        self.secrets.scheduled.iter().filter_map(|id| self.secrets.table.get(*id))
+    }
+
+    pub(super) fn values_mut(&mut self, class: Class) -> &mut Values {
+        match class {
+            Class::Secret => &mut self.secrets,
+            Class::Config => &mut self.configs,
+        }
+    }
+
+    /// Rejects values sealed under an older epoch, whose key is about to be destroyed.
+    pub(super) fn refuse_old_keys<'a>(
+        &self,
+        mut values: impl Iterator<Item = &'a Sealed>,
+    ) -> Result<(), Refusal> {
+        if values.any(|sealed| sealed.epoch < self.epoch) { Err(Refusal::OldKey) } else { Ok(()) }
+    }
+
+    pub(super) fn create_secrets(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        objects: Vec<NewObject>,
+    ) -> Result<Outcome, Refusal> {
+        self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
+        // Validate everything before making any change, so that the command is atomic.
+        let values = self.values(class);
+        let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
+        for object in &objects {
+            // Reject duplicate IDs. IDs are random, but a duplicate would overwrite another object.
+            if values.table.get(object.id).is_some() || !taken.insert(object.id) {
+                return Err(Refusal::OutOfSequence);
+            }
+            refuse_object_template(object.is_template, &object.form)?;
+            check_key_settings(class, &object.name, object.is_template, object.limit)?;
+            let folded = object.name.folded();
+            let is_taken = values.table.by_name(&folded).is_some();
+            #[cfg(debug_assertions)]
+            let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
+            if is_taken || !names.insert(folded) {
+                let name = object.name.to_string();
+                return Err(Refusal::NameTaken { kind: class.into(), name });
+            }
+        }
+        let ids = objects.iter().map(|object| object.id).collect();
+        stamp.audit_expiry(objects.iter().map(|object| object.expiry));
+        for new in objects {
+            let NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form } =
+                new;
+            self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
+            stamp.event(class.into(), EventAction::Create, id, name.shared());
+            let mut object = Versioned::first(id, stamp.meta(), name, sealed, form);
+            self.schedule_deletion(class, &mut object, 1);
+            object.change_expiry(1, expiry);
+            self.note_key_written(stamp, class, &mut object);
+            self.values_mut(class).insert(Versioned { labels, limit, is_template, ..object });
+        }
+        Ok(Outcome::Created(ids))
+    }
+
+    pub(super) fn remove_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        id: ObjectId,
+    ) -> Result<Outcome, Refusal> {
+        let object = Arc::clone(self.values(class).get(id)?);
+        let mut services: Vec<_> =
+            self.services_granted(id).map(|service| service.spec.name.to_string()).collect();
+        services.sort();
+        if !services.is_empty() {
+            let name = object.name.clone();
+            return Err(Refusal::InUse { kind: class.into(), name, services });
+        }
+        self.refuse_api_secret(&object)?;
+        stamp.event(class.into(), EventAction::Remove, id, object.name.shared());
+        if class.is_secret() {
+            self.keep_deleted(stamp, &object);
+        }
+        self.values_mut(class).remove(id);
+        if is_key(class, &object.name) {
+            self.key_deletion_index = stamp.index;
+        }
+        self.drivers.remove(&id);
+        self.canary_outcomes.remove(&id);
+        self.canary_authors.remove(&id);
+        if self.holders(id).next().is_some() {
+            self.delivery_index = stamp.index;
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn rotate_secrets(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        versions: Vec<NewVersion>,
+    ) -> Result<Outcome, Refusal> {
+        self.refuse_old_keys(versions.iter().map(|version| &version.sealed))?;
+        let values = self.values(class);
+        named_once(values, versions.iter().map(|version| version.id))?;
+        stamp.audit_expiry(versions.iter().map(|version| ExpiryChange::of_date(version.expires)));
+        let rotated = versions.iter().map(|version| (version.id, version.number)).collect();
+        let mut changed = Vec::new();
+        for version in versions {
+            let object = values.get(version.id)?;
+            match version.expected {
+                Some(index) if index != object.meta.version_index => {
+                    return Err(Refusal::OutOfSequence);
+                }
+                Some(_) | None if version.number != object.next => {
+                    return Err(Refusal::NumberTaken);
+                }
+                None => self.allow_unconditional(class, object)?,
+                Some(_) => {}
+            }
+            changed.push(self.with_version(stamp, class, object, version)?);
+        }
+        self.require_canary_service(&changed)?;
+        self.put(stamp, class, changed);
+        Ok(Outcome::Rotated(rotated))
+    }
+
+    /// Returns a copy of the object with the new version added.
+    pub(super) fn with_version(
+        &self,
+        stamp: &Stamp,
+        class: Class,
+        before: &Versioned,
+        version: NewVersion,
+    ) -> Result<Versioned, Refusal> {
+        let NewVersion { number, sealed, form, activate, canary, label, expires, .. } = version;
+        before.refuse_during_round()?;
+        refuse_object_template(before.is_template, &form)?;
+        let expires = expires.or_else(|| before.inherited_date(&form));
+        let mut object = before.clone();
+        object.versions.push(Version { number, created_at: stamp.at, sealed, form });
+        object.next = number.saturating_add(1);
+        self.schedule_deletion(class, &mut object, number);
+        object.change_expiry(number, ExpiryChange::of_date(expires));
+        if activate {
+            self.make_current(&mut object, number);
+        } else {
+            object.tags.insert(VersionLabel::pending(), number);
+            object.set_canary(canary, None);
+        }
+        if let Some(label) = label {
+            object.tags.insert(label, number);
+        }
+        if object.tags.len() > VERSION_LABELS_MAX {
+            let (kind, name) = (class.into(), object.name);
+            return Err(Refusal::TooManyLabels { kind, name });
+        }
+        self.protect_grants(class, before, &object)?;
+        self.protect_standby(before, &object)?;
+        object.record_moves(before, stamp.index);
+        self.drop_old(class, &mut object);
+        Ok(object)
+    }
+
+    /// Returns the numbers of the object's versions that service grants refer to, either directly
+    /// or through a version label.
+    pub(super) fn pins(&self, object: &Versioned) -> BTreeSet<u32> {
+        let grants = self.grants_of(object.id);
+        grants.filter_map(|grant| Some(object.resolve(&grant.version)?.number)).collect()
+    }
+
+    pub(super) fn grants_of(&self, id: ObjectId) -> impl Iterator<Item = &Grant> {
+        let grants = self.services_granted(id).flat_map(|service| &service.spec.task.grants);
+        grants.filter(move |grant| grant.object == id)
+    }
+
+    /// Returns whether a service or volume follows an object's `standby` label.
+    pub fn is_standby_granted(&self, id: ObjectId) -> bool {
+        self.grants_of(id).any(Grant::is_standby)
+    }
+
+    pub(super) fn activate_versions(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        targets: Vec<(ObjectId, VersionRef)>,
+        canary: u8,
+    ) -> Result<Outcome, Refusal> {
+        let values = self.values(class);
+        named_once(values, targets.iter().map(|(id, _)| *id))?;
+        let mut changed = Vec::new();
+        for (id, reference) in targets {
+            let mut object = Versioned::clone(values.get(id)?);
+            object.refuse_during_round()?;
+            let number = object.resolve(&reference).map(|version| version.number);
+            let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
+            self.refuse_deleted(&object, number, stamp.at)?;
+            if canary == 0 {
+                self.make_current(&mut object, number);
+            } else {
+                require_untried(class, &object, number)?;
+                object.start_canary(canary, stamp.at);
+            }
+            self.protect_grants(class, values.get(id)?, &object)?;
+            self.protect_standby(values.get(id)?, &object)?;
+            changed.push(object);
+        }
+        self.require_canary_service(&changed)?;
+        self.put(stamp, class, changed);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn rollback_secrets(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        ids: Vec<ObjectId>,
+    ) -> Result<Outcome, Refusal> {
+        let values = self.values(class);
+        named_once(values, ids.iter().copied())?;
+        let (mut changed, mut done) = (Vec::new(), Vec::new());
+        for id in ids {
+            let mut object = Versioned::clone(values.get(id)?);
+            object.refuse_during_round()?;
+            let step = self.plan_rollback(class, &object)?;
+            if !step.was_canary {
+                self.refuse_deleted(&object, step.to, stamp.at)?;
+            }
+            self.make_current(&mut object, step.to);
+            self.protect_grants(class, values.get(id)?, &object)?;
+            #[cfg(debug_assertions)]
+            if planted::on(Bug::VersionNumberReused) {
+                object.next = step.to.saturating_add(1);
+            }
+            changed.push(object);
+            done.push(step);
+        }
+        self.put(stamp, class, changed);
+        Ok(Outcome::RolledBack(done))
+    }
+
+    pub(super) fn destroy_version(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        one: DestroyVersion,
+    ) -> Result<Outcome, Refusal> {
+        let DestroyVersion { id, number, is_forced } = one;
+        let mut object = Versioned::clone(self.values(class).get(id)?);
+        if object.version(number).is_none() {
+            return Err(no_version(class, &object, &VersionRef::Number(number)));
+        }
+        let needs_it = |grant: &Grant| {
+            !grant.is_standby()
+                && object.resolve(&grant.version).is_some_and(|one| one.number == number)
+        };
+        let needed = if object.current() == number {
+            Some("the current version: activate another version first".to_owned())
+        } else if object.canary > 0 && object.pending().is_some_and(|one| one.number == number) {
+            Some("being tested by a canary: roll back to abort the canary first".to_owned())
+        } else if self.grants_of(id).any(needs_it) {
+            Some("granted to a service by number or label".to_owned())
+        } else {
+            None
+        };
+        if let Some(why) = needed {
+            let (kind, name) = (class.into(), object.name);
+            return Err(Refusal::VersionNeeded { kind, name, number, why });
+        }
+        if !is_forced {
+            self.refuse_held(class, &object, number)?;
+        }
+        self.unlabel_deleted(&mut object);
+        object.destroy(number);
+        let before = self.values(class).get(id)?;
+        if before.standby() == number && self.is_standby_granted(id) {
+            self.refuse_deleted(before, object.standby(), stamp.at)?;
+            self.protect_grants(class, before, &object)?;
+        }
+        self.put(stamp, class, vec![object]);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn update_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        update: UpdateObject,
+    ) -> Result<Outcome, Refusal> {
+        let mut object = Versioned::clone(self.values(class).get(update.id)?);
+        if update.expected.is_some_and(|index| index != object.meta.version_index) {
+            return Err(Refusal::OutOfSequence);
+        }
+        if update.expiry.date.is_some() && object.current_version().is_none() {
+            return Err(no_version(class, &object, &VersionRef::Label(VersionLabel::current())));
+        }
+        object.change_expiry(object.current(), update.expiry);
+        stamp.audit_expiry([update.expiry]);
+        if let Some(labels) = update.labels {
+            object.labels = labels;
+        }
+        if let Some(limit) = update.limit {
+            check_key_settings(class, &object.name, false, limit)?;
+            object.limit = limit;
+            self.drop_old(class, &mut object);
+        }
+        self.put(stamp, class, vec![object]);
+        Ok(Outcome::Done)
+    }
+
+    /// Stores changed objects, replacing their old records.
+    pub(super) fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
+        self.put_with(stamp, class, changed, &CanaryResult::Aborted);
+    }
+
+    /// Stores changed objects. If a change ends a canary without activating the canary's version,
+    /// `canary` is recorded as the result.
+    pub(super) fn put_with(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        changed: Vec<Versioned>,
+        canary: &CanaryResult,
+    ) {
+        for mut object in changed {
+            if self.is_watched(&object) {
+                self.delivery_index = stamp.index;
+            }
+            let before = self.values(class).table.get(object.id).cloned();
+            let changes = before.and_then(|before| {
+                object.record_moves(&before, stamp.index);
+                self.note_canary_end(stamp, &before, &object, canary)
+            });
+            self.note_key_written(stamp, class, &mut object);
+            object.meta.version_index = stamp.index;
+            object.meta.updated_at = stamp.at;
+            stamp.event_with_changes(
+                class.into(),
+                EventAction::Update,
+                object.id,
+                object.name.shared(),
+                changes,
+            );
+            self.values_mut(class).insert(object);
+        }
+    }
+
+    /// Returns whether nodes or controllers must react to a change of this object. Waking them for
+    /// any other change would recompute every node's assignments for nothing.
+    pub(super) fn is_watched(&self, object: &Versioned) -> bool {
+        let id = object.id;
+        object.canary > 0
+            || self.services_granted(id).next().is_some()
+            || self.holders(id).next().is_some()
+            || object.rotation().is_some()
+            || self.driver(id).is_some()
+            || self.need_for_api_secret(id).is_some()
+    }
+
+    /// Stores re-encrypted values, skipping any that are not sealed under the current data key. A
+    /// former leader may send values sealed under a key that it generated and that no other manager
+    /// has.
+    pub(super) fn reseal_all(&mut self, resealed: Vec<Resealed>) {
+        let in_use = self.epoch;
+        for one in resealed.into_iter().filter(|one| one.sealed.epoch == in_use) {
+            self.reseal(one);
+        }
+    }
+
+    /// Stores a re-encrypted value. Skips it if the value has since been changed or removed, or
+    /// already uses a key at least as new.
+    fn reseal(&mut self, resealed: Resealed) {
+        let Resealed { what, sealed } = resealed;
+        match what {
+            SealedAt::Own(_) | SealedAt::Root(_) => {
+                let Some(cluster) = &self.cluster else { return };
+                let mut cluster = Cluster::clone(cluster);
+                let own = match what {
+                    // Look up the key by generation. The root CA may have been rotated in the
+                    // meantime, and the new root's key must not be overwritten.
+                    SealedAt::Root(generation) => cluster.root_key_mut(generation),
+                    SealedAt::Own(Kind::RootKey)
+                    | SealedAt::Version(..)
+                    | SealedAt::Workload(_) => None,
+                    SealedAt::Own(kind) => cluster.sealed_mut(kind),
+                };
+                if let Some(own) = own.filter(|own| own.epoch < sealed.epoch) {
+                    *own = sealed;
+                    self.cluster = Some(Arc::new(cluster));
+                }
+            }
+            SealedAt::Workload(id) => {
+                let key = self.workload_mut().keys.get_mut(&id);
+                if let Some(key) = key.filter(|key| key.sealed.epoch < sealed.epoch) {
+                    key.sealed = sealed;
+                }
+            }
+            SealedAt::Version(class, id, number) => {
+                let Some(object) = self.values(class).table.get(id) else {
+                    return self.reseal_deleted(id, number, sealed);
+                };
+                let mut object = Versioned::clone(object);
+                let version = object.versions.iter_mut().find(|version| version.number == number);
+                if let Some(version) = version.filter(|v| v.sealed.epoch < sealed.epoch) {
+                    version.sealed = sealed;
+                    self.values_mut(class).insert(object);
+                }
+            }
+        }
+    }
+}

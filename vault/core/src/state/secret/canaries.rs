@@ -1,0 +1,220 @@
+//! Ends canaries, records their outcomes, and plans rollbacks of secrets and configs.
+
+use std::sync::Arc;
+
+use crate::access::{RefusalKind, Rights, SubjectName, Verb};
+use crate::id::ObjectId;
+use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
+use crate::secret::rollout::can_be_tried;
+use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
+use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
+use crate::state::event::Change;
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+use crate::words::quoted;
+
+/// Rejects a canary of a version that is not pending, or that a canary is already testing.
+pub(in crate::state) fn require_untried(
+    class: Class,
+    object: &Versioned,
+    number: u32,
+) -> Result<(), Refusal> {
+    let why = if object.pending().is_none_or(|pending| pending.number != number) {
+        "not pending, so a canary cannot test it: activate it without --canary"
+    } else if object.canary > 0 {
+        "already being tested by a canary: wait for it, or roll back to abort it"
+    } else {
+        return Ok(());
+    };
+    let (kind, name) = (class.into(), object.name.clone());
+    Err(Refusal::VersionNeeded { kind, name, number, why: why.to_owned() })
+}
+
+impl State {
+    /// Rejects a canary that would pass at once, and so give services an untested version.
+    pub(in crate::state) fn require_canary_service(
+        &self,
+        together: &[Versioned],
+    ) -> Result<(), Refusal> {
+        let tried = || together.iter().filter(|object| object.canary > 0);
+        let current = VersionRef::Label(VersionLabel::current());
+        let granted = tried().find(|one| self.grants_of(one.id).any(|it| it.version == current));
+        let Some(object) = granted.filter(|_| !tried().any(|one| can_be_tried(self, one.id)))
+        else {
+            return Ok(());
+        };
+        let text = format!(
+            "no service can take part in a canary of '{}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live",
+            object.name
+        );
+        Err(RefusalKind::Invalid.because(text).into())
+    }
+
+    /// Returns the outcome of an object's last canary.
+    pub fn canary_outcome(&self, id: ObjectId) -> Option<&CanaryOutcome> {
+        self.canary_outcomes.get(&id).map(AsRef::as_ref)
+    }
+
+    /// Returns the outcome of the last canary for each object that has had one.
+    pub fn canary_outcomes(&self) -> impl Iterator<Item = (ObjectId, &CanaryOutcome)> {
+        self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
+    }
+
+    /// Returns the identity or group that started an object's running canary, or `None` if root
+    /// started it.
+    pub fn canary_author(&self, id: ObjectId) -> Option<&SubjectName> {
+        self.canary_authors.get(&id)
+    }
+
+    /// Returns the authors of all running canaries that were not started by root.
+    pub fn canary_authors(&self) -> impl Iterator<Item = (ObjectId, &SubjectName)> {
+        self.canary_authors.iter().map(|(id, author)| (*id, author))
+    }
+
+    /// Returns the objects for which an action starts a canary, each with the subject to record as
+    /// the canary's author. The author is the caller's identity if that has write access, and
+    /// otherwise a group that the caller belongs to only through its current login.
+    pub(in crate::state) fn canaries_started(
+        &self,
+        rights: &Rights,
+        action: &Action,
+    ) -> Vec<(ObjectId, SubjectName)> {
+        let (class, tried): (_, Vec<_>) =
+            if let Action::Secret(SecretAction::Rotate(class, versions)) = action {
+                let tried =
+                    versions.iter().filter(|version| version.canary > 0 && !version.activate);
+                (class, tried.map(|version| version.id).collect())
+            } else if let Action::Secret(SecretAction::Activate(class, _, 1..)) = action {
+                (class, action.objects())
+            } else {
+                return Vec::new();
+            };
+        let author = |id| {
+            let object = self.of_class(*class).get(id)?;
+            let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
+            Some((id, subjects.find(|name| self.may_write(name, *class, object, self.clock))?))
+        };
+        tried.into_iter().filter_map(author).collect()
+    }
+
+    /// Returns the subject that started an object's canary, if that subject has since lost write
+    /// access to the object.
+    pub(crate) fn revoked_canary_author(
+        &self,
+        class: Class,
+        object: &Versioned,
+        now: Timestamp,
+    ) -> Option<&SubjectName> {
+        self.canary_authors.get(&object.id).filter(|name| !self.may_write(name, class, object, now))
+    }
+
+    fn may_write(
+        &self,
+        who: &SubjectName,
+        class: Class,
+        object: &Versioned,
+        now: Timestamp,
+    ) -> bool {
+        self.policy.rights_of_subject(who, now).may(Verb::Write, class, object.name.as_str())
+    }
+
+    /// Returns the outcome of the object's last canary, but only if that canary tested the newest
+    /// version and the version was rolled back.
+    pub(in crate::state) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
+        self.canary_outcome(object.id).filter(|last| {
+            last.result != CanaryResult::Passed
+                && object.canary == 0
+                && last.version.saturating_add(1) == object.next
+                && object.current() < last.version
+        })
+    }
+
+    /// Ends the canaries listed in the leader's decision and records their result. Does nothing if
+    /// an operator has already ended one of them.
+    pub(in crate::state) fn end_canary(
+        &mut self,
+        stamp: &mut Stamp,
+        decision: Decision,
+    ) -> Outcome {
+        let Decision { class, targets, failure } = decision;
+        // The canary's own version was checked when it started, but activating it also moves
+        // `previous`, which a grant may follow.
+        let breaks_grants = |(id, version): &(ObjectId, u32)| {
+            let Some(before) = self.of_class(class).get(*id) else { return false };
+            let mut after = Versioned::clone(before);
+            after.activate(*version);
+            self.protect_grants(class, before, &after).is_err()
+        };
+        let why = "activating it would break a service that follows the 'previous' label";
+        let broken = || Failure { service: String::new(), reason: why.to_owned() };
+        let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(broken));
+        let end = |(id, version): (ObjectId, u32)| {
+            let object =
+                self.of_class(class).get(id).filter(|one| one.canary_version() == Some(version))?;
+            let mut object = Versioned::clone(object);
+            let number = if failure.is_some() { object.current() } else { version };
+            self.make_current(&mut object, number);
+            Some(object)
+        };
+        if let Some(changed) = targets.into_iter().map(end).collect() {
+            let result = failure.map_or(CanaryResult::Passed, CanaryResult::Failed);
+            self.put_with(stamp, class, changed, &result);
+        }
+        Outcome::Done
+    }
+
+    /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns
+    /// that outcome as event attributes. The recorded result is `Passed` if the canary version has
+    /// become current. In any other case it is the `otherwise` argument.
+    pub(in crate::state) fn note_canary_end(
+        &mut self,
+        stamp: &Stamp,
+        before: &Versioned,
+        after: &Versioned,
+        otherwise: &CanaryResult,
+    ) -> Option<Arc<[Change]>> {
+        let version =
+            before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
+        let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
+        let (started_at, result) =
+            (before.canary_started_at(before.version(version)?), result.clone());
+        let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
+        let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
+        self.canary_authors.remove(&after.id);
+        self.canary_outcomes.insert(after.id, Arc::new(outcome));
+        Some([Change { what: Change::CANARY, old, new }].into())
+    }
+
+    /// Decides whether a rollback aborts a canary or returns to the previous version.
+    ///
+    /// If the object was already rolled back, the request is rejected, because the operator most
+    /// likely did not intend a second rollback.
+    pub(in crate::state) fn plan_rollback(
+        &self,
+        class: Class,
+        object: &Versioned,
+    ) -> Result<RolledBack, Refusal> {
+        let (id, current, name) = (object.id, object.current(), object.name.clone());
+        if let Some(from) = object.canary_version() {
+            return Ok(RolledBack { id, from, to: current, was_canary: true });
+        }
+        let Some(to) = object.tags.get(&VersionLabel::previous()) else {
+            return Err(Refusal::NoPrevious { kind: class.into(), name });
+        };
+        let why = match self.reverted_canary(object) {
+            Some(CanaryOutcome { version, .. }) if to < current => format!(
+                "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {}@{to}",
+                quoted(&name)
+            ),
+            Some(CanaryOutcome { version, .. }) => {
+                format!("active because the canary of version {version} was already rolled back")
+            }
+            None if to > current => format!(
+                "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {}@{to}",
+                quoted(&name)
+            ),
+            None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
+        };
+        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, why })
+    }
+}

@@ -1,0 +1,93 @@
+//! The index of secrets that expire, which lets a health check skip those that are not due.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use crate::access::{Kind, Rights, Verb};
+use crate::id::ObjectId;
+use crate::secret::Versioned;
+use crate::secret::expiry::ExpiryChange;
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+
+/// A secret whose current version has an expiry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpiringSecret {
+    pub name: Arc<str>,
+    pub expires_at: Timestamp,
+}
+
+/// The secrets that need a new value, starting with those whose expiry is closest to now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryTroubles {
+    pub expired: Vec<ExpiringSecret>,
+    pub expiring: Vec<ExpiringSecret>,
+}
+
+/// The secrets that expire, by the time at which their warnings start.
+#[derive(Clone, Debug, Default)]
+pub(in crate::state) struct ExpiryIndex(OrdMap<(Timestamp, ObjectId), ExpiringSecret>);
+
+impl ExpiryIndex {
+    pub(in crate::state) fn insert(&mut self, secret: &Versioned) {
+        let Some(deadline) = secret.deadline() else { return };
+        let entry = ExpiringSecret { name: secret.name.shared(), expires_at: deadline.expires_at };
+        self.0.insert((deadline.warn_at, secret.id), entry);
+    }
+
+    pub(in crate::state) fn remove(&mut self, secret: &Versioned) {
+        let Some(deadline) = secret.deadline() else { return };
+        self.0.remove(&(deadline.warn_at, secret.id));
+    }
+}
+
+impl State {
+    /// Returns the next `limit` secrets to expire among those that the caller may see.
+    pub fn next_expiries(
+        &self,
+        rights: &Rights,
+        now: Timestamp,
+        limit: usize,
+    ) -> Vec<&ExpiringSecret> {
+        let mut next: Vec<&ExpiringSecret> = Vec::new();
+        for ((warn_at, _), secret) in &self.secrets.expiring.0 {
+            // A warning starts before the expiry, so all remaining secrets expire later.
+            if next.len() == limit && next.last().is_none_or(|last| last.expires_at <= *warn_at) {
+                break;
+            }
+            let rank = next.partition_point(|one| one.expires_at <= secret.expires_at);
+            if rank < limit
+                && secret.expires_at > now
+                && rights.may(Verb::See, Kind::Secret, &secret.name)
+            {
+                next.insert(rank, secret);
+                next.truncate(limit);
+            }
+        }
+        next
+    }
+
+    /// Returns the secrets that have expired or expire soon.
+    pub fn expiry_troubles(&self, now: Timestamp) -> ExpiryTroubles {
+        let due = self.secrets.expiring.0.iter().take_while(|((warn_at, _), _)| *warn_at <= now);
+        let (mut expired, mut expiring): (Vec<ExpiringSecret>, _) =
+            due.map(|(_, one)| one.clone()).partition(|one| one.expires_at <= now);
+        expired.sort_by_key(|one| Reverse(one.expires_at));
+        expiring.sort_by_key(|one| one.expires_at);
+        ExpiryTroubles { expired, expiring }
+    }
+}
+
+impl Stamp {
+    /// Describes the first change of expiry settings, if there is one, in the audit record.
+    pub(in crate::state) fn audit_expiry(
+        &mut self,
+        changes: impl IntoIterator<Item = ExpiryChange>,
+    ) {
+        if let Some(change) = changes.into_iter().find_map(ExpiryChange::non_empty) {
+            self.audited = Some((String::new(), change.to_string()));
+        }
+    }
+}

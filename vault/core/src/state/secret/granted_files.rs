@@ -1,0 +1,106 @@
+//! Keeps granted files intact: no change may remove a granted field, switch a granted value between
+//! raw bytes and a JSON object, or leave a grant without a version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::RefusalKind;
+use crate::secret::fields::{FieldName, Form};
+use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::service::{Grant, Service, TaskSpec};
+use crate::state::State;
+use crate::state::command::Refusal;
+
+/// The reason that a grant cannot be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+enum Breakage<'a> {
+    #[error("it would have no readable version")]
+    NoVersion,
+    #[error("version {0} is raw bytes instead of a JSON object (see --json)")]
+    Raw(u32),
+    #[error("version {0} is a JSON object instead of raw bytes")]
+    Object(u32),
+    #[error("version {0} has no field \"{1}\"")]
+    NoField(u32, &'a FieldName),
+}
+
+impl State {
+    /// Rejects a change to a secret or config that would break the file of a service or volume.
+    pub(in crate::state) fn protect_grants(
+        &self,
+        class: Class,
+        before: &Versioned,
+        after: &Versioned,
+    ) -> Result<(), Refusal> {
+        let mut broken = BTreeMap::<_, BTreeSet<_>>::new();
+        for service in self.services_granted(before.id) {
+            if let Some(why) = self.breakage_of_service(service, before, after) {
+                broken.entry(why).or_default().insert(service.spec.name.to_string());
+            }
+        }
+        let Some((why, services)) = broken.pop_first() else { return Ok(()) };
+        let (name, services) = (before.name.clone(), services.into_iter().collect());
+        Err(Refusal::BreaksGrants { kind: class.into(), name, why: why.to_string(), services })
+    }
+
+    /// Checks a service's current spec, and the older ones that its tasks still run.
+    fn breakage_of_service<'a>(
+        &self,
+        service: &'a Service,
+        before: &Versioned,
+        after: &Versioned,
+    ) -> Option<Breakage<'a>> {
+        let of_spec = |spec: &'a TaskSpec| {
+            let mut grants = spec.grants.iter().filter(|grant| grant.object == before.id);
+            grants.find_map(|grant| breakage(grant, before, after))
+        };
+        let is_running = |index: u64| {
+            let mut tasks = self.tasks.of_service(service.id);
+            tasks.any(|task| task.spec_index == index && !task.status.state.has_ended())
+        };
+        let mut former = service.former.iter();
+        of_spec(&service.spec.task).or_else(|| {
+            former.find_map(|(index, spec)| of_spec(spec).filter(|_| is_running(*index)))
+        })
+    }
+}
+
+/// Rejects a grant that its version, or the version of a running canary, cannot serve.
+pub(in crate::state) fn require_servable(grant: &Grant, object: &Versioned) -> Result<(), Refusal> {
+    let Some(why) = breakage(grant, object, object) else { return Ok(()) };
+    let (class, name) = (grant.class, &object.name);
+    let text = format!("cannot grant {class} '{name}': {why}. Check the grant's field and version");
+    Err(RefusalKind::Invalid.because(text).into())
+}
+
+/// Rejects a template that is a JSON object, because rendering it could produce invalid JSON.
+pub(in crate::state) fn refuse_object_template(
+    is_template: bool,
+    form: &Form,
+) -> Result<(), Refusal> {
+    if !is_template || !form.is_object() {
+        return Ok(());
+    }
+    let text = "a template cannot have fields: store it as raw text";
+    Err(RefusalKind::Invalid.because(text).into())
+}
+
+fn breakage<'a>(grant: &'a Grant, before: &Versioned, after: &Versioned) -> Option<Breakage<'a>> {
+    let follows = |label| grant.version == VersionRef::Label(label);
+    let old = before.resolve(&grant.version);
+    let Some(new) = after.resolve(&grant.version) else {
+        // Activating the pending version removes its label, and tasks keep what they have.
+        return (old.is_some() && !follows(VersionLabel::pending())).then_some(Breakage::NoVersion);
+    };
+    let canary = after.pending().filter(|_| after.canary > 0 && follows(VersionLabel::current()));
+    let needs_object = grant.field.is_some() || old.unwrap_or(new).form.is_object();
+    [new].into_iter().chain(canary).find_map(|Version { number, form, .. }| {
+        match (needs_object, form.is_object()) {
+            (true, false) => Some(Breakage::Raw(*number)),
+            (false, true) => Some(Breakage::Object(*number)),
+            _ => {
+                let missing = grant.field.as_ref().filter(|field| !form.has(after.id, field));
+                missing.map(|field| Breakage::NoField(*number, field))
+            }
+        }
+    })
+}

@@ -1,0 +1,428 @@
+//! Tracks which secret and config versions each task holds, so that holders can be listed and
+//! versions in use are not destroyed.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::access::Names;
+use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::labels::Labels;
+use crate::limits::HOLDERS_NAMED_MAX;
+use crate::secret::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
+use crate::service::assignment::{Assignment, Assignments, Facts};
+use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
+use crate::service::volume::OnRotation;
+use crate::service::{Follow, Grant, TaskSpec};
+use crate::state::State;
+use crate::state::command::{HolderName, Refusal, TaskReport};
+use crate::time::Timestamp;
+
+/// The number of tasks in one service that hold a particular version of a secret or config.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holder {
+    pub version: u32,
+    pub service: ServiceId,
+    pub tasks: u64,
+}
+
+/// A cache of the order in which each service's tasks are chosen for a canary. It is valid for only
+/// one `State`. Computing an order iterates over all of the service's tasks, so it must not be
+/// repeated for each task.
+#[derive(Default)]
+pub struct CanaryOrders {
+    slots: BTreeMap<ServiceId, BTreeMap<u64, u8>>,
+    nodes: BTreeMap<ServiceId, BTreeMap<NodeId, u8>>,
+}
+
+impl State {
+    /// Returns how many tasks of each service hold each version of an object, ordered by version
+    /// and then by service.
+    pub fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
+        self.tasks.holders(object)
+    }
+
+    /// Returns a service's name, or its ID if it has been removed and only its tasks remain.
+    pub fn holder_name(&self, service: ServiceId) -> String {
+        let known = self.services.get(service.object());
+        known.map_or_else(|| service.to_string(), |service| service.spec.name.to_string())
+    }
+
+    /// Returns the versions that a new task is currently expected to receive.
+    pub(crate) fn initial_versions(&self, spec: &TaskSpec) -> Vec<HeldVersion> {
+        let files = spec.grants.iter().filter(|grant| grant.is_file());
+        let held = files.filter_map(|grant| Some(grant.held(self.version_of(grant)?)));
+        ordered(held)
+    }
+
+    /// Returns the time of the latest change to any secret or config that the spec refers to by
+    /// version label.
+    pub(crate) fn values_changed_at(&self, spec: &TaskSpec) -> Timestamp {
+        let follows =
+            |grant: &&Grant| grant.is_file() && matches!(grant.version, VersionRef::Label(_));
+        let objects = spec.grants.iter().filter(follows);
+        let objects = objects.filter_map(|grant| self.of_class(grant.class).get(grant.object));
+        objects.map(|object| object.meta.updated_at).max().unwrap_or_default()
+    }
+
+    /// Returns the version that a grant currently resolves to.
+    pub fn version_of(&self, grant: &Grant) -> Option<u32> {
+        let object = self.of_class(grant.class).get(grant.object)?;
+        object.resolve(&grant.version).map(|version| version.number)
+    }
+
+    /// Returns a node's current assignments. A removed node has none.
+    pub fn assignments(&self, node: NodeId) -> Assignments {
+        self.assignments_with(node, &mut CanaryOrders::default())
+    }
+
+    /// Like `assignments`, but shares the `orders` cache across several nodes.
+    pub fn assignments_with(&self, node: NodeId, orders: &mut CanaryOrders) -> Assignments {
+        if !self.nodes.contains(&node) {
+            return Assignments::new();
+        }
+        self.tasks.on_node(node).map(|task| (task.id, self.assignment(task, orders))).collect()
+    }
+
+    fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
+        let reached = task.status.state;
+        // Keep sending the spec of an exited task to a Docker Engine, because the engine keeps a
+        // task's output only as long as the task is assigned to it.
+        let is_told = !reached.has_ended() || self.is_on_engine(task);
+        let spec = self.task_spec(task).filter(|_| is_told).cloned();
+        // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
+        // the node delete the task's files.
+        let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
+        let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
+        let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
+        let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
+        let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
+        let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant, orders));
+        let service = self.services.get(task.service.object());
+        let facts = Facts {
+            service: task.service,
+            service_name: self.holder_name(task.service),
+            labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
+            slot: task.slot,
+            team: service.and_then(|one| one.team.as_ref()).map_or("", Names::prefix).to_owned(),
+        };
+        let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
+        Assignment {
+            facts: Some(Arc::new(facts)),
+            desired: if is_draining { TaskState::Running } else { task.desired },
+            reached,
+            versions: versions.collect(),
+            seen: self.changed_last(grants),
+            certificates_revision: spec
+                .as_ref()
+                .filter(|spec| !spec.certificates.is_empty())
+                .map_or(0, |_| self.workload.revision_of(task.service)),
+            spec,
+        }
+    }
+
+    /// Returns the log index of the latest change to any granted object.
+    fn changed_last(&self, grants: &[Grant]) -> u64 {
+        let objects =
+            grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
+        objects.map(|object| object.meta.version_index).max().unwrap_or(0)
+    }
+
+    /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
+    /// was removed or the task is stopping, so a running task keeps the version that it has.
+    fn version_for(
+        &self,
+        task: &Task,
+        is_live: bool,
+        grant: &Grant,
+        orders: &mut CanaryOrders,
+    ) -> Option<u32> {
+        if !grant.is_file() {
+            // Registry credentials are no longer needed once the image has been pulled.
+            return self.version_of(grant).filter(|_| task.status.state < TaskState::Running);
+        }
+        if self.is_on_engine(task) {
+            return self.version_on_engine(task, grant);
+        }
+        let is_new = task.status.state <= TaskState::Assigned;
+        let stays = task.desired == TaskState::Running;
+        if stays && (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
+            let tried =
+                Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
+            return tried.or_else(|| self.version_of(grant));
+        }
+        // A task that has not started yet receives the versions that it was created with.
+        let begins = is_new && stays;
+        let held = task.held.iter().filter(|held| begins && grant.delivers(held));
+        held.map(|held| held.version).next()
+    }
+
+    /// Returns whether a task runs on a stock Docker Engine. Engines treat secrets and configs as
+    /// immutable, so their tasks keep their initial versions and are replaced when those become
+    /// outdated.
+    pub(crate) fn is_on_engine(&self, task: &Task) -> bool {
+        self.node(task.node).is_some_and(|node| node.engine.is_some())
+    }
+
+    fn version_on_engine(&self, task: &Task, grant: &Grant) -> Option<u32> {
+        let held = task.held.iter().filter(|held| grant.delivers(held));
+        let mut held = held.map(|held| held.version).peekable();
+        let first = held.peek().copied();
+        let now = self.version_of(grant);
+        held.find(|version| Some(*version) == now).or(first)
+    }
+
+    /// Returns the pending version if this task was chosen to test it in a canary. Job tasks are
+    /// never chosen, because their work cannot be undone.
+    ///
+    /// A chosen task gets the current version as `standby`, as it will after the activation.
+    /// Otherwise it would reject the key that all other tasks still use.
+    pub(in crate::state) fn tried_by(
+        &self,
+        task: &Task,
+        grant: &Grant,
+        orders: &mut CanaryOrders,
+    ) -> Option<u32> {
+        let object = self.of_class(grant.class).get(grant.object)?;
+        let current = VersionRef::Label(VersionLabel::current());
+        let is_current = |one: &Grant| one.object == object.id && one.version == current;
+        let has_current =
+            || self.task_spec(task).is_some_and(|spec| spec.grants.iter().any(is_current));
+        let is_among_first = object.canary > 0
+            && self.services.get(task.service.object()).is_some_and(|of| !of.spec.is_job())
+            && (is_current(grant) || grant.is_standby() && has_current())
+            && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
+        let pending = object.pending().filter(|_| is_among_first)?;
+        Some(if grant.is_standby() { object.current() } else { pending.number })
+    }
+
+    /// Returns a task's position in the canary order, based on its slot or, for a global service,
+    /// its node.
+    fn canary_rank(&self, task: &Task, orders: &mut CanaryOrders) -> Option<u8> {
+        if task.slot > 0 {
+            let slots =
+                || self.first_slots(task.service, u8::MAX).into_iter().zip(0..=u8::MAX).collect();
+            return orders.slots.entry(task.service).or_insert_with(slots).get(&task.slot).copied();
+        }
+        let nodes = || self.canary_nodes(task.service).zip(0..=u8::MAX).collect();
+        orders.nodes.entry(task.service).or_insert_with(nodes).get(&task.node).copied()
+    }
+
+    /// Returns the slots whose tasks receive a new version first in a canary. Tasks on Docker
+    /// Engines are excluded because they would have to be replaced.
+    pub(crate) fn first_slots(&self, service: ServiceId, count: u8) -> BTreeSet<u64> {
+        let on_engines = self.tasks.of_service(service).filter(|task| self.is_on_engine(task));
+        let on_engines: BTreeSet<u64> = on_engines.map(|task| task.slot).collect();
+        (1..).filter(|slot| !on_engines.contains(slot)).take(count.into()).collect()
+    }
+
+    /// Returns the nodes on which a global service receives a new version first in a canary.
+    pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
+        self.canary_nodes(service).take(count.into()).collect()
+    }
+
+    /// Returns the nodes of a global service in the order in which they are chosen for a canary.
+    ///
+    /// Nodes that already have a canary version come first, so that the choice is stable. Ready
+    /// nodes come next, especially those with containers or systemd units that use the volume,
+    /// since those would fail on a bad version.
+    fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
+        let name = self.holder_name(service);
+        let is_tried = |held: &HeldVersion| {
+            !held.is_standby
+                && self
+                    .any_value(held.object)
+                    .is_some_and(|one| one.canary_version() == Some(held.version))
+        };
+        let rank = |task: &Arc<Task>| {
+            let used = self.volume_report(task.node).and_then(|report| report.volume(&name));
+            let consumers = used.map_or(&[][..], |used| &used.consumers);
+            let restarts = consumers.iter().any(|one| one.on_rotation == OnRotation::Restart);
+            let tries = task.held.iter().any(is_tried);
+            (Reverse([tries, self.is_ready(task.node), restarts, !consumers.is_empty()]), task.node)
+        };
+        let stays =
+            |task: &&Arc<Task>| task.desired < TaskState::Remove && !self.is_on_engine(task);
+        let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(stays).map(rank).collect();
+        let mut seen = BTreeSet::new();
+        ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
+    }
+
+    /// Sanitizes a task report by removing versions of objects that the task was not granted, and
+    /// by ignoring a `seen` index that refers to a change that never happened. Returns `None` if
+    /// the sanitized report would not change the task.
+    pub fn filter_report(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
+        // Engines do not report held versions, which are fixed when a task is created.
+        let held = report.held.filter(|_| !self.is_on_engine(task));
+        let held = held.and_then(|held| self.only_granted(task, held));
+        let last = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
+        let holds_others = held
+            .as_ref()
+            .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last));
+        let is_news = match task.status.state.cmp(&report.status.state) {
+            Ordering::Less => true,
+            Ordering::Equal => holds_others,
+            Ordering::Greater => false,
+        };
+        let container = self.container_of(task, &report.status);
+        let status = TaskStatus { container, ..report.status };
+        is_news.then_some(TaskReport { status, held, ..report })
+    }
+
+    /// Returns the sanitized container status from a node's report, or `None` if the task is not
+    /// known to run an image.
+    pub(in crate::state) fn container_of(
+        &self,
+        task: &Task,
+        said: &TaskStatus,
+    ) -> Option<Arc<ContainerStatus>> {
+        let said = said.container.as_ref()?;
+        said.sanitized(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
+    }
+
+    /// Filters the versions that a node reported down to those the task was granted, so that a node
+    /// cannot block the destruction of unrelated versions. Returns `None` if the task's spec is no
+    /// longer known.
+    pub(in crate::state) fn only_granted(
+        &self,
+        task: &Task,
+        held: Vec<HeldVersion>,
+    ) -> Option<Vec<HeldVersion>> {
+        let spec = self.task_spec(task)?;
+        let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
+        let mut held = ordered(held.into_iter().filter(|one| granted.contains(&one.object)));
+        held.truncate(spec.grants.len());
+        Some(held)
+    }
+
+    /// Drops the versions that exceed the object's version limit, except those that are granted to
+    /// services or held by tasks. Versions that tasks may have received but not yet reported are
+    /// also kept, but only up to `VersionLimit::MAX`, so that an unresponsive node cannot exhaust
+    /// memory.
+    pub(in crate::state) fn drop_old(&self, class: Class, object: &mut Versioned) {
+        let limit = self.version_limit(class, object);
+        if !object.is_past(limit) {
+            return object.prune_lifecycle(limit);
+        }
+        let mut needed = self.pins(object);
+        needed.extend(self.holders(object.id).map(|holder| holder.version));
+        needed.extend(self.consumed_versions(object.id).map(|held| held.version));
+        let versions_in_transit = self.versions_in_transit(object);
+
+        object.drop_old(limit, |number| {
+            needed.contains(&number) || versions_in_transit.contains(&number)
+        });
+        object.drop_old(VersionLimit::MAX, |number| needed.contains(&number));
+        object.prune_lifecycle(limit);
+    }
+
+    /// Returns the versions that tasks may have received but not yet reported.
+    fn versions_in_transit(&self, object: &Versioned) -> BTreeSet<u32> {
+        let mut numbers = BTreeSet::new();
+        for service in self.services_holding(object.id) {
+            let tasks = self.tasks.of_service(service);
+            let running = tasks.filter(|task| self.may_hold_unreported(task));
+            let Some(seen) = running.map(|task| task.seen).min() else { continue };
+            let moves = self.moves_followed(object, service).filter(|one| one.index > seen);
+            numbers.extend(moves.map(|one| one.number));
+        }
+        numbers
+    }
+
+    /// Returns whether a task may have received another version since its node last reported. This
+    /// is never true for tasks on a Docker Engine.
+    pub(in crate::state) fn may_hold_unreported(&self, task: &Task) -> bool {
+        !task.status.state.has_ended() && !self.is_on_engine(task)
+    }
+
+    /// Returns the services whose tasks have any version of the object, including removed services.
+    pub(in crate::state) fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
+        let granted = self.services_granted(object).map(|service| service.id);
+        granted.chain(self.holders(object).map(|holder| holder.service)).collect()
+    }
+
+    /// Returns the history of the version labels that a service's grants use for this object. The
+    /// grants of a removed service are unknown, so in that case the history of all labels is
+    /// returned.
+    fn moves_followed<'a>(
+        &self,
+        object: &'a Versioned,
+        service: ServiceId,
+    ) -> impl Iterator<Item = &'a Move> {
+        let followed: Option<Vec<_>> = self.services.get(service.object()).map(|service| {
+            let grants = service.task_specs().flat_map(|task| &task.grants);
+            let grants = grants.filter(|grant| grant.object == object.id);
+            grants.map(|grant| grant.version.clone()).collect()
+        });
+        object.versions.moves().iter().filter(move |one| {
+            let is_it = |version: &VersionRef| *version == VersionRef::Label(one.label.clone());
+            followed.as_ref().is_none_or(|followed| followed.iter().any(is_it))
+        })
+    }
+
+    /// Returns the log index at which a label that the service follows, other than `standby`, last
+    /// left a version that matches. A task that has not seen that index may hold the version.
+    pub(in crate::state) fn last_move(
+        &self,
+        object: &Versioned,
+        service: ServiceId,
+        matches: impl Fn(u32) -> bool,
+    ) -> u64 {
+        let moves = self.moves_followed(object, service);
+        let moves = moves.filter(|one| matches(one.number) && one.label != VersionLabel::standby());
+        moves.map(|one| one.index).max().unwrap_or(0)
+    }
+
+    /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
+    /// label that the task follows has pointed to that version since the task's node last reported.
+    fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
+        let until = self.last_move(object, service, |moved| moved == number);
+        let held = HeldVersion::new(object.id, number);
+        let tasks = self.tasks.of_service(service).filter(|task| {
+            let is_over = task.status.state.has_ended();
+            let is_unsaid = self.may_hold_unreported(task) && task.seen < until;
+            !is_over && (is_unsaid || task.held.contains(&held))
+        });
+        u64::try_from(tasks.count()).unwrap_or(u64::MAX)
+    }
+
+    /// Rejects destroying a version that tasks hold or may hold, except as `standby`.
+    pub(in crate::state) fn refuse_held(
+        &self,
+        class: Class,
+        object: &Versioned,
+        number: u32,
+    ) -> Result<(), Refusal> {
+        let services = self.services_holding(object.id).into_iter();
+        let holders = services.map(|service| (service, self.may_hold(object, number, service)));
+        let mut holders: Vec<_> = holders
+            .filter(|(_, tasks)| *tasks > 0)
+            .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
+            .collect();
+        if holders.is_empty() {
+            if !self
+                .consumed_versions(object.id)
+                .any(|held| *held == HeldVersion::new(object.id, number))
+            {
+                return Ok(());
+            }
+            let (kind, name) = (class.into(), object.name.clone());
+            let why = format!(
+                "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
+                crate::words::quoted(&name)
+            );
+            return Err(Refusal::VersionNeeded { kind, name, number, why });
+        }
+        holders.sort_by(|a, b| a.service.cmp(&b.service));
+        let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);
+        let others = u64::try_from(others).unwrap_or(u64::MAX);
+        holders.truncate(HOLDERS_NAMED_MAX);
+        let (kind, name) = (class.into(), object.name.clone());
+        Err(Refusal::VersionHeld { kind, name, number, holders, others })
+    }
+}
+
+/// Sorts and deduplicates the versions.
+fn ordered(held: impl Iterator<Item = HeldVersion>) -> Vec<HeldVersion> {
+    held.collect::<BTreeSet<_>>().into_iter().collect()
+}

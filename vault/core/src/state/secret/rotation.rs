@@ -1,0 +1,270 @@
+//! Applies changes to rotation schedules, and the steps of their rounds.
+//!
+//! The leader only asks for a round to advance. The step itself is chosen when that request is
+//! applied, so it never relies on an outdated view of who holds which version.
+
+mod due;
+mod schedules;
+
+pub use due::DueStep;
+
+use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::id::ServiceId;
+use crate::secret::canary::Failure;
+use crate::secret::rollout::can_be_tried;
+use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
+use crate::secret::{Class, Versioned};
+use crate::service::Service;
+use crate::service::task::TaskState;
+use crate::state::command::{NewVersion, Outcome, Refusal, TaskChange};
+use crate::state::{Stamp, State};
+use crate::time::Timestamp;
+use crate::words::quoted;
+
+/// The longest delay before a failed step is tried again. The delay starts at a second and doubles.
+const RETRY_SECS_MAX: u64 = 3_600;
+
+impl State {
+    pub(in crate::state) fn act_on_rotation(
+        &mut self,
+        stamp: &mut Stamp,
+        action: RotationAction,
+    ) -> Result<Outcome, Refusal> {
+        let secret = Versioned::clone(self.secrets.get(action.secret())?);
+        if let RotationAction::Change(_, change) = action {
+            return self.change_schedule(stamp, secret, change).map(|()| Outcome::Done);
+        }
+        let due = self.due_step(&secret, stamp.at);
+        let Some((due, mut rotation)) = due.zip(secret.rotation().cloned()) else {
+            return Ok(Outcome::Done);
+        };
+        let id = secret.id;
+        let taken = match (due, action) {
+            (DueStep::Create, RotationAction::Create(version)) if version.number == secret.next => {
+                self.refuse_old_keys([&version.sealed].into_iter())?;
+                // The user and the other fields were chosen from the version that was current.
+                if version.expected != Some(secret.meta.version_index) {
+                    return Ok(Outcome::Done);
+                }
+                self.create_pending(stamp, secret, &mut rotation, version)
+            }
+            (DueStep::Create, RotationAction::FailToCreate(_)) => {
+                Err(invalid("cannot generate a value: see the leader's log"))
+            }
+            (DueStep::Create, _) => return Ok(Outcome::Done),
+            (due, _) => self.take_step(stamp, secret, &mut rotation, due),
+        };
+        let detail = taken.unwrap_or_else(|refusal| {
+            let reason = Rights::default().redact(refusal).to_string();
+            self.fail(stamp, &mut rotation, Failure { service: String::new(), reason })
+        });
+        let author = rotation.author.as_ref().map(ToString::to_string);
+        stamp.audited = Some((author.unwrap_or_default(), format!("rotation {detail}")));
+        // Keep the version index, so that a round's progress does not fail a conditional update.
+        let mut secret = Versioned::clone(self.secrets.get(id)?);
+        self.notify_rotation_failure(&secret, &rotation);
+        secret.set_rotation(Some(rotation));
+        self.secrets.insert(secret);
+        Ok(Outcome::Done)
+    }
+
+    /// Rejects a manual change after which any run of the job would disable a version in use.
+    pub(in crate::state) fn protect_standby(
+        &self,
+        before: &Versioned,
+        after: &Versioned,
+    ) -> Result<(), Refusal> {
+        if before.rotation().is_none_or(|rotation| rotation.schedule.job.is_none())
+            || [after.current(), after.standby()].contains(&before.standby())
+            || self.dependent_on_older(before).is_none()
+        {
+            return Ok(());
+        }
+        let name = quoted(&before.name);
+        Err(invalid(format!(
+            "an older version of secret {name} is still in use, and its rotation job would disable it after this change. Update its holders (coffer secret versions {name}), or remove the schedule with --rotate-off"
+        )))
+    }
+
+    /// Returns whether a job's current run dates from before the restore of a secret that the job
+    /// rotates. It must wait for the schedule, or a restore drill would change a live password.
+    pub(crate) fn is_run_paused(&self, job: &Service) -> bool {
+        let standbys = job.spec.task.grants.iter().filter(|grant| grant.is_standby());
+        standbys
+            .filter_map(|grant| self.secrets().get(grant.object)?.rotation()?.paused_index)
+            .any(|paused_index| job.spec_index <= paused_index)
+    }
+
+    /// Takes a step, and describes it for the audit log.
+    fn take_step(
+        &mut self,
+        stamp: &mut Stamp,
+        secret: Versioned,
+        rotation: &mut Rotation,
+        due: DueStep,
+    ) -> Result<String, Refusal> {
+        Ok(match due {
+            DueStep::Begin | DueStep::Create => {
+                rotation.enter(RoundStep::Waiting, stamp.at);
+                "started".to_owned()
+            }
+            DueStep::RunJob(job) => {
+                self.rerun_job(stamp, job)?;
+                (rotation.step_at, rotation.retry_at) = (stamp.at, None);
+                format!("runs job {}", self.holder_name(job))
+            }
+            DueStep::StopJob(job) => {
+                self.stop_job(stamp, job);
+                format!("stops an earlier run of job {}", self.holder_name(job))
+            }
+            DueStep::Fail(failure) => self.fail(stamp, rotation, failure),
+            DueStep::RollOut(version) => self.roll_out(stamp, &secret, rotation, version)?,
+            DueStep::Complete(version) => rotation.complete(version, stamp.at),
+            DueStep::Abandon => {
+                rotation.end_round(stamp.at);
+                "abandoned, because an operator changed the secret".to_owned()
+            }
+            DueStep::Halt(version) => {
+                rotation.enter(RoundStep::Halted { version }, stamp.at);
+                rotation.trouble = Some(due::halted(&secret, version));
+                format!("halted: the canary of v{version} failed")
+            }
+            DueStep::Report(trouble) => {
+                (rotation.failures, rotation.retry_at, rotation.trouble) = (0, None, trouble);
+                self.audited_trouble(rotation)
+                    .map_or_else(|| "is no longer stuck".to_owned(), |why| format!("stuck: {why}"))
+            }
+        })
+    }
+
+    fn stop_job(&mut self, stamp: &mut Stamp, job: ServiceId) {
+        let running = self.tasks.of_service(job).filter(|task| !task.status.state.has_ended());
+        let stops = running.map(|task| TaskChange::Desire(task.id, TaskState::Shutdown)).collect();
+        self.change_tasks(stamp, stops);
+    }
+
+    /// Adds the pending version. The older ones are destroyed at the same time, because the job is
+    /// about to disable them and a rollback must not deliver a disabled password.
+    fn create_pending(
+        &mut self,
+        stamp: &mut Stamp,
+        mut secret: Versioned,
+        rotation: &mut Rotation,
+        new: NewVersion,
+    ) -> Result<String, Refusal> {
+        let numbers = secret.versions.iter().map(|version| version.number);
+        let older: Vec<_> = numbers.filter(|number| *number != secret.current()).collect();
+        for number in &older {
+            secret.destroy(*number);
+        }
+        let (version, new) = (new.number, NewVersion { activate: false, canary: 0, ..new });
+        let secret = self.with_version(stamp, Class::Secret, &secret, new)?;
+        self.put(stamp, Class::Secret, vec![secret]);
+        rotation.enter(RoundStep::Testing { version, since_index: stamp.index }, stamp.at);
+        Ok(match older.as_slice() {
+            [] => format!("created v{version}"),
+            [only] => format!("created v{version} and destroyed v{only}"),
+            _ => format!("created v{version} and destroyed {} older versions", older.len()),
+        })
+    }
+
+    /// Activates the tested version, or starts its canary.
+    fn roll_out(
+        &mut self,
+        stamp: &mut Stamp,
+        before: &Versioned,
+        rotation: &mut Rotation,
+        version: u32,
+    ) -> Result<String, Refusal> {
+        self.refuse_deleted(before, version, stamp.at)?;
+        let (mut secret, wanted) = (before.clone(), rotation.schedule.canary);
+        // A canary that no task takes part in must not be reported as passed.
+        let tasks = if can_be_tried(self, before.id) { wanted } else { 0 };
+        if tasks == 0 {
+            self.make_current(&mut secret, version);
+        } else {
+            secret.start_canary(tasks, stamp.at);
+        }
+        self.protect_grants(Class::Secret, before, &secret)?;
+        self.put(stamp, Class::Secret, vec![secret]);
+        if tasks == 0 {
+            let note = if wanted == 0 { "" } else { "; no service could take part in a canary" };
+            return Ok(rotation.complete(version, stamp.at) + note);
+        }
+        self.canary_authors.extend(rotation.author.clone().map(|author| (before.id, author)));
+        rotation.enter(RoundStep::Canary { version }, stamp.at);
+        Ok(format!("started the canary of v{version}"))
+    }
+
+    /// Records a failed attempt and schedules the next one.
+    fn fail(&self, stamp: &Stamp, rotation: &mut Rotation, failure: Failure) -> String {
+        let delay_secs = 2_u64.saturating_pow(rotation.failures).min(RETRY_SECS_MAX);
+        rotation.retry_at = Some(after(stamp.at, delay_secs));
+        rotation.failures = rotation.failures.saturating_add(1);
+        rotation.trouble = Some(failure);
+        format!("failed: {}", self.audited_trouble(rotation).unwrap_or_default())
+    }
+
+    /// Returns why a schedule is stuck or has failed, unless the reason reveals another team's
+    /// service.
+    fn audited_trouble<'a>(&self, rotation: &'a Rotation) -> Option<&'a str> {
+        let Failure { service, reason } = rotation.trouble.as_ref()?;
+        let rights = self.rights_of_author(rotation.author.as_ref(), self.clock);
+        let is_visible = service.is_empty() || rights.may(Verb::See, Kind::Service, service);
+        Some(if is_visible { reason } else { "it is waiting for another team's service" })
+    }
+}
+
+impl Rotation {
+    fn enter(&mut self, step: RoundStep, now: Timestamp) {
+        (self.step, self.step_at) = (step, now);
+        (self.failures, self.retry_at, self.trouble) = (0, None, None);
+    }
+
+    /// Ends the round. The interval counts from now, so missed rounds are skipped.
+    fn end_round(&mut self, now: Timestamp) {
+        self.enter(RoundStep::Idle, now);
+        self.next_at = after(now, self.schedule.every_secs);
+    }
+
+    fn complete(&mut self, version: u32, now: Timestamp) -> String {
+        self.end_round(now);
+        self.trusted_version = version;
+        (self.rounds, self.last_at) = (self.rounds.saturating_add(1), Some(now));
+        format!("completed: v{version} is current")
+    }
+}
+
+impl Versioned {
+    /// Rejects a write, activation or rollback while a round tests its version. The job's result
+    /// would no longer say anything about the versions that tasks get.
+    pub(in crate::state) fn refuse_during_round(&self) -> Result<(), Refusal> {
+        let Some(RoundStep::Testing { .. }) = self.rotation().map(|one| one.step) else {
+            return Ok(());
+        };
+        Err(invalid(format!(
+            "secret '{}' has a scheduled rotation in progress. Wait for it, or cancel it: coffer secret rotate --cancel {}",
+            self.name,
+            quoted(&self.name)
+        )))
+    }
+
+    /// Pauses the schedule of a secret that comes back from a backup or the trash at log index
+    /// `index`. The server may have newer passwords, and a restore drill must not change its
+    /// passwords.
+    pub(in crate::state) fn pause_rotation(&mut self, index: u64) {
+        let Some(mut rotation) = self.rotation().cloned() else { return };
+        if let RoundStep::Testing { since_index, .. } = &mut rotation.step {
+            *since_index = index;
+        }
+        self.set_rotation(Some(Rotation { paused_index: Some(index), ..rotation }));
+    }
+}
+
+fn after(time: Timestamp, secs: u64) -> Timestamp {
+    time.plus(secs.saturating_mul(1_000_000_000))
+}
+
+fn invalid(text: impl Into<String>) -> Refusal {
+    RefusalKind::Invalid.because(text.into()).into()
+}

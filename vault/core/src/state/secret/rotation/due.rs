@@ -1,0 +1,292 @@
+//! Decides which step of a scheduled rotation is due.
+
+use std::sync::Arc;
+
+use super::after;
+use super::schedules::job_misfit;
+use crate::id::ServiceId;
+use crate::limits::LAG_WARN_SECS;
+use crate::schedule::JobProgress;
+use crate::secret::Versioned;
+use crate::secret::canary::{CanaryResult, Failure};
+use crate::secret::rotation::{Rotation, RoundStep};
+use crate::service::task::{Task, TaskState};
+use crate::service::{Grant, Service};
+use crate::state::State;
+use crate::state::secret::standby::Obstacle;
+use crate::time::{Timestamp, lifetime};
+use crate::words::quoted;
+
+/// The next thing to do for a scheduled secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DueStep {
+    Begin,
+    /// Add a pending version, which the leader must generate.
+    Create,
+    RunJob(ServiceId),
+    /// Stop an earlier run of the job that was canceled or has exceeded its time limit.
+    StopJob(ServiceId),
+    /// Record that the job failed, and schedule another run.
+    Fail(Failure),
+    /// Activate this version, or start its canary.
+    RollOut(u32),
+    /// Record that a canary or an operator has activated this version.
+    Complete(u32),
+    /// End a round whose version an operator has rejected or replaced.
+    Abandon,
+    /// Stop, because the canary of this version failed.
+    Halt(u32),
+    /// Record why the schedule is stuck, or that it no longer is.
+    Report(Option<Failure>),
+}
+
+/// A scheduled secret at one moment.
+struct Round<'a> {
+    state: &'a State,
+    secret: &'a Versioned,
+    rotation: &'a Rotation,
+    now: Timestamp,
+}
+
+impl State {
+    /// Returns the step that is due for a secret, if it has a schedule.
+    pub fn due_step(&self, secret: &Versioned, now: Timestamp) -> Option<DueStep> {
+        let round = Round { state: self, secret, rotation: secret.rotation()?, now };
+        let pending = secret.pending().map(|version| version.number);
+        let due = match round.rotation.step {
+            RoundStep::Canary { version } | RoundStep::Halted { version } => {
+                return round.after_roll_out(version);
+            }
+            RoundStep::Testing { version, .. } if pending != Some(version) => {
+                return Some(DueStep::Abandon);
+            }
+            RoundStep::Idle if round.is_due() && round.reason_to_stop().is_none() => {
+                return Some(DueStep::Begin);
+            }
+            RoundStep::Idle => round.job().map(|job| round.while_idle(job)),
+            RoundStep::Waiting => round.job().map(|job| round.while_waiting(job)),
+            RoundStep::Testing { version, since_index } => {
+                round.job().map(|job| round.while_testing(job, version, since_index))
+            }
+        };
+        due.unwrap_or_else(|failure| round.report(Some(failure)))
+    }
+}
+
+impl<'a> Round<'a> {
+    /// Returns whether the next round is due. A round destroys versions, so it waits for a hold.
+    fn is_due(&self) -> bool {
+        self.state.trusted_time(self.now) >= self.rotation.next_at
+    }
+
+    /// Returns the schedule's job, or the reason that the schedule cannot run.
+    fn job(&self) -> Result<Option<&'a Service>, Failure> {
+        if let Some(reason) = self.reason_to_stop() {
+            return Err(Failure { service: String::new(), reason });
+        }
+        let Some(name) = &self.rotation.schedule.job else { return Ok(None) };
+        let job = self.state.service_named(name.as_str());
+        let missing = || {
+            Some(format!(
+                "job {name} does not exist. Create it, or choose another with --rotate-job"
+            ))
+        };
+        let reason = job.map_or_else(missing, |job| job_misfit(job, self.secret));
+        reason.map_or(Ok(job), |reason| Err(Failure { service: name.to_string(), reason }))
+    }
+
+    fn reason_to_stop(&self) -> Option<String> {
+        let (Self { state, secret, rotation, now }, schedule) = (self, &self.rotation.schedule);
+        let resume = || {
+            let (secs, name) = (schedule.every_secs, quoted(&secret.name));
+            let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
+            let (size, unit) =
+                units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
+            format!("coffer secret update --rotate-every {}{unit} {name}", secs.div_ceil(size))
+        };
+        if rotation.paused_index.is_some() {
+            return Some(format!(
+                "it is paused because the secret was restored. To resume: {}",
+                resume()
+            ));
+        }
+        if let Some(author) = &rotation.author
+            && !state.may_schedule(author, secret, schedule, *now)
+        {
+            return Some(format!(
+                "{author} set the schedule, but no longer has the rights that it needs. To take it over: {}",
+                resume()
+            ));
+        }
+        state.value_misfit(secret, schedule, *now)
+    }
+
+    fn while_idle(&self, job: Option<&Service>) -> Option<DueStep> {
+        let has_failed = |job: &&Service| {
+            self.failed_task(job).is_some_and(|task| task.created_at >= self.rotation.step_at)
+                && JobProgress::of(self.state, job).completed < job.spec.replicas
+        };
+        self.report(job.filter(has_failed).map(|job| {
+            let name = &job.spec.name;
+            let reason = format!(
+                "the last run of job {name} failed, so the server may not accept the current value. See 'coffer service logs {name}', fix the cause, and start a round"
+            );
+            Failure { service: name.to_string(), reason }
+        }))
+    }
+
+    fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
+        let must_stop = |task: &Arc<Task>| {
+            task.desired == TaskState::Running
+                && !task.status.state.has_ended()
+                && (Some(task.spec_index) == self.rotation.canceled_run
+                    || self.now >= after(task.created_at, self.rotation.schedule.timeout_secs))
+        };
+        if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(must_stop)) {
+            return Some(DueStep::StopJob(job.id));
+        }
+        let holder = self.state.dependent_on_older(self.secret);
+        let Some(job) = job.filter(|_| holder.is_none()) else {
+            return self.unless(holder, DueStep::Create);
+        };
+        let create = || self.unless(self.earlier_run(job), DueStep::Create);
+        // A manually written value may be wrong, so allow a rollback until the job has accepted it.
+        if self.secret.current() > self.rotation.trusted_version && self.secret.versions.len() > 1 {
+            return self.after_job(job, self.secret.meta.version_index, create);
+        }
+        create()
+    }
+
+    /// Finds a task of the job that may still be running. Such a task does not know about the next
+    /// version, and would disable it on the server.
+    fn earlier_run(&self, job: &Service) -> Option<Obstacle> {
+        let state = self.state;
+        // The schedule may have had another job before, which may since have been removed.
+        let holders = state.holders(self.secret.id).map(|holder| holder.service);
+        let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
+        let may_rotate = |one: &Service| {
+            one.spec.is_job() && one.task_specs().any(|spec| spec.grants.iter().any(is_standby))
+        };
+        let others =
+            holders.filter(|id| state.services.get(id.object()).is_none_or(|one| may_rotate(one)));
+        let mut tasks = others.chain([job.id]).flat_map(|id| state.tasks.of_service(id));
+
+        let task = tasks.find(|task| {
+            !task.status.state.has_ended()
+                || task.status.state == TaskState::Orphaned && state.is_unreachable(task.node)
+        })?;
+        let (name, node) = (state.holder_name(task.service), state.node_name(task.node));
+        let is_lasting = state.is_unreachable(task.node);
+        let reason = if is_lasting {
+            format!(
+                "job {name} may still be running on {node}, which is down. Start the node, or remove it"
+            )
+        } else {
+            format!(
+                "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
+            )
+        };
+        Some(Obstacle { cause: Failure { service: name, reason }, is_lasting })
+    }
+
+    fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
+        let roll_out =
+            || self.unless(self.state.lacking_pending(self.secret), DueStep::RollOut(version));
+        job.map_or_else(roll_out, |job| self.after_job(job, since, roll_out))
+    }
+
+    /// Continues with `next` once a run of the job that began after log index `since` has succeeded.
+    /// It does not matter who started that run.
+    fn after_job(
+        &self,
+        job: &Service,
+        since: u64,
+        next: impl FnOnce() -> Option<DueStep>,
+    ) -> Option<DueStep> {
+        let is_new = job.spec_index > since;
+        let progress = JobProgress::of(self.state, job);
+        let failure = self.rotation.trouble.as_ref().filter(|_| self.rotation.retry_at.is_some());
+        if is_new && progress.completed >= job.spec.replicas {
+            // If an operator repaired the job, there is no reason to wait for the next attempt.
+            let is_repaired = failure.is_some_and(|one| one.service == job.spec.name.as_str());
+            if is_repaired { Some(DueStep::Report(None)) } else { next() }
+        } else if is_new && failure.is_none() {
+            self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
+        } else {
+            self.when_retry_is_due(DueStep::RunJob(job.id))
+        }
+    }
+
+    /// Describes the failure of the job's current run. It leaves out the task's own error, which can
+    /// quote the output of a health check.
+    fn job_failure(&self, job: &Service, progress: JobProgress) -> Option<Failure> {
+        let (name, timeout_secs) = (&job.spec.name, self.rotation.schedule.timeout_secs);
+        let failed = self.failed_task(job);
+        let reason = if let Some(code) = failed.and_then(|task| task.status.exit_code) {
+            format!("job {name} exited with status {code}. See: coffer service logs {name}")
+        } else if failed.is_some() || progress.failed > 0 {
+            format!("job {name} failed. See: coffer service ps --no-trunc {name}")
+        } else if self.now >= after(self.rotation.step_at.max(job.meta.updated_at), timeout_secs) {
+            let timeout = lifetime(timeout_secs);
+            format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
+        } else {
+            return None;
+        };
+        Some(Failure { service: name.to_string(), reason })
+    }
+
+    fn failed_task(&self, job: &Service) -> Option<&Arc<Task>> {
+        self.state.tasks.of_service(job.id).find(|task| {
+            task.spec_index == job.spec_index
+                && [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
+        })
+    }
+
+    fn after_roll_out(&self, version: u32) -> Option<DueStep> {
+        let secret = self.secret;
+        let outcome = self.state.canary_outcome(secret.id).filter(|one| one.version == version);
+        let has_failed = outcome.is_some_and(|one| matches!(one.result, CanaryResult::Failed(_)));
+        if secret.current() == version {
+            Some(DueStep::Complete(version))
+        } else if secret.canary_version() == Some(version) {
+            None
+        } else if !has_failed
+            || secret.version(version).is_none()
+            || secret.next != version.saturating_add(1)
+        {
+            Some(DueStep::Abandon)
+        } else {
+            (self.rotation.step != RoundStep::Halted { version }).then_some(DueStep::Halt(version))
+        }
+    }
+
+    /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
+    fn unless(&self, obstacle: Option<Obstacle>, step: DueStep) -> Option<DueStep> {
+        let Some(Obstacle { cause, is_lasting }) = obstacle else {
+            return self.when_retry_is_due(step);
+        };
+        let is_late = self.now >= after(self.rotation.step_at, LAG_WARN_SECS);
+        self.report((is_lasting || is_late).then_some(cause))
+    }
+
+    fn when_retry_is_due(&self, step: DueStep) -> Option<DueStep> {
+        self.rotation.retry_at.is_none_or(|at| self.now >= at).then_some(step)
+    }
+
+    /// Clears a problem that has been resolved. A failure is kept until the step succeeds.
+    fn recovered(&self) -> Option<DueStep> {
+        self.report(None).filter(|_| self.rotation.failures == 0)
+    }
+
+    fn report(&self, trouble: Option<Failure>) -> Option<DueStep> {
+        (trouble != self.rotation.trouble).then_some(DueStep::Report(trouble))
+    }
+}
+
+pub(super) fn halted(secret: &Versioned, version: u32) -> Failure {
+    let name = quoted(&secret.name);
+    let reason = format!(
+        "the canary of version {version} failed and was rolled back. To try a new value: coffer secret rotate --generate {name}. To accept this one: coffer secret activate {name}@{version}"
+    );
+    Failure { service: String::new(), reason }
+}

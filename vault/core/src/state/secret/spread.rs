@@ -1,0 +1,258 @@
+//! Compares the versions that each task, volume, container and unit holds with those that it should
+//! hold, and explains each difference. Unlike `holdings`, it covers those that hold nothing yet.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::id::NodeId;
+use crate::schedule::wanted_tasks;
+use crate::secret::{VersionLabel, VersionRef, Versioned};
+use crate::service::task::{HeldVersion, Task, TaskState};
+use crate::service::volume::HolderKind;
+use crate::service::{Follow, Grant, Progress, Service};
+use crate::state::{CanaryOrders, Lag, State};
+
+/// The recipients of a secret or config in one service or volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecipientGroup {
+    pub recipients: Vec<Recipient>,
+    /// The number of tasks that should run but do not.
+    pub missing: u64,
+}
+
+/// A task, volume, container or systemd unit that holds a version, or should.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipient {
+    pub kind: HolderKind,
+    pub name: String,
+    pub node: NodeId,
+    /// The versions that it holds, starting with that of its main grant.
+    pub held: Vec<u32>,
+    /// The version that its main grant should deliver. A grant of `current` is the main one.
+    pub wanted: Option<u32>,
+    pub is_canary: bool,
+    pub status: RecipientStatus,
+}
+
+/// How the versions that a recipient holds compare with those that it should hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RecipientStatus {
+    Settled,
+    /// The recipient has its granted version, but the grant does not follow `current`.
+    Exempt(VersionRef),
+    Starting,
+    Stopping,
+    JobRunning,
+    UpdatePaused,
+    LoadFailed,
+    Lagging(Lag),
+}
+
+impl RecipientStatus {
+    /// Returns whether the recipient cannot catch up without an operator.
+    pub fn is_blocked(&self) -> bool {
+        matches!(
+            self,
+            Self::UpdatePaused
+                | Self::LoadFailed
+                | Self::Lagging(Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_))
+        )
+    }
+}
+
+impl fmt::Display for RecipientStatus {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Settled => Ok(()),
+            Self::Exempt(label @ VersionRef::Label(_)) => write!(out, "it follows @{label}"),
+            Self::Exempt(number) => write!(out, "it is pinned to version {number}"),
+            Self::Starting => out.write_str("it is starting"),
+            Self::Stopping => out.write_str("it is stopping"),
+            Self::JobRunning => out.write_str("it keeps this version until its job finishes"),
+            Self::UpdatePaused => out.write_str("its service's update is paused after a failure"),
+            Self::LoadFailed => {
+                out.write_str("it could not load the new version: check its node's log")
+            }
+            Self::Lagging(lag) => lag.fmt(out),
+        }
+    }
+}
+
+/// Grants of one object, each with the version that it should deliver. The main grant is first.
+type Deliveries<'a> = Vec<(&'a Grant, HeldVersion)>;
+
+/// The versions of one object that a recipient holds, and those that it should hold.
+struct Comparison<'a> {
+    object: &'a Versioned,
+    held: Vec<HeldVersion>,
+    wanted: Deliveries<'a>,
+}
+
+impl State {
+    /// Returns the recipients of an object, by the name of their service or volume.
+    pub fn recipients(&self, object: &Versioned) -> BTreeMap<String, RecipientGroup> {
+        let (mut groups, mut orders) = (BTreeMap::new(), CanaryOrders::default());
+        let mut on_nodes = BTreeMap::new();
+        for id in self.services_holding(object.id) {
+            let service = self.services.get(id.object()).map(AsRef::as_ref);
+            let (name, granted) = (self.holder_name(id), deliveries(service, object));
+            let lasting = service.filter(|one| !granted.is_empty() && !one.spec.is_job());
+            let mut missing = lasting.map_or(0, |one| wanted_tasks(self, one));
+            let mut recipients = Vec::new();
+            for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
+                missing = missing.saturating_sub(1);
+                let wanted = self.with_canary(task, granted.clone(), &mut orders);
+                on_nodes.entry((id, task.node)).or_insert_with(|| wanted.clone());
+                let versions = Comparison::new(object, &task.held, wanted);
+                recipients.extend(self.task_recipient(task, &name, &versions));
+            }
+            if !granted.is_empty() || !recipients.is_empty() {
+                groups.insert(name, RecipientGroup { recipients, missing });
+            }
+        }
+        for (node, used, consumer) in self.consumers_holding(object.id) {
+            if !consumer.held.iter().any(|held| held.object == object.id) {
+                continue;
+            }
+            let service = self.service_named(&used.volume);
+            let wanted = service.and_then(|one| on_nodes.get(&(one.id, node))).cloned();
+            let wanted = wanted.unwrap_or_else(|| deliveries(service, object));
+            let versions = Comparison::new(object, &consumer.held, wanted).of_loaded_files();
+            let lags = versions.has_unwanted() || !self.is_ready(node);
+            let lag = lags.then(|| RecipientStatus::Lagging(self.lag(node, used, consumer)));
+            let recipient = versions.recipient(consumer.kind, consumer.name.clone(), node, lag);
+            groups.entry(used.volume.clone()).or_default().recipients.push(recipient);
+        }
+        groups
+    }
+
+    fn gets_live_updates(&self, task: &Task) -> bool {
+        task.desired == TaskState::Running
+            && !self.is_on_engine(task)
+            && self.task_spec(task).is_some_and(|spec| matches!(spec.follow, Follow::Live(_)))
+    }
+
+    fn with_canary<'a>(
+        &self,
+        task: &Task,
+        mut granted: Deliveries<'a>,
+        orders: &mut CanaryOrders,
+    ) -> Deliveries<'a> {
+        if self.gets_live_updates(task) {
+            for (grant, wanted) in &mut granted {
+                wanted.version = self.tried_by(task, grant, orders).unwrap_or(wanted.version);
+            }
+        }
+        granted
+    }
+
+    fn task_recipient(
+        &self,
+        task: &Task,
+        name: &str,
+        versions: &Comparison<'_>,
+    ) -> Option<Recipient> {
+        if versions.held.is_empty() && versions.wanted.is_empty() {
+            return None;
+        }
+        let service = self.services.get(task.service.object());
+        let reported = self.volume_report(task.node).and_then(|report| report.volume(name));
+        let lag = match service.filter(|_| task.desired == TaskState::Running) {
+            _ if !self.is_ready(task.node) => Some(RecipientStatus::Lagging(Lag::NodeDown)),
+            None => Some(RecipientStatus::Stopping),
+            Some(_) if task.status.state < TaskState::Running => Some(RecipientStatus::Starting),
+            Some(service) if versions.has_unwanted() || versions.lacks_wanted() => {
+                Some(self.running_lag(service, task, versions.object))
+            }
+            Some(_) => reported
+                .filter(|used| versions.held.iter().any(|held| used.predates(*held)))
+                .map(|_| RecipientStatus::Lagging(Lag::Unconfirmed)),
+        };
+        let is_volume = service.is_some_and(|one| one.spec.is_volume());
+        let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
+        let mut recipient = versions.recipient(kind, task.name(name), task.node, lag);
+        if task.status.state < TaskState::Starting {
+            // Until a task starts, its record only lists what it is going to receive.
+            recipient.held.clear();
+        }
+        Some(recipient)
+    }
+
+    /// Explains why a running task on a ready node does not have the expected versions.
+    fn running_lag(&self, service: &Service, task: &Task, object: &Versioned) -> RecipientStatus {
+        let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
+        if is_live && task.seen >= object.meta.version_index {
+            RecipientStatus::LoadFailed
+        } else if is_live {
+            RecipientStatus::Lagging(Lag::Delivering)
+        } else if service.spec.is_job() {
+            RecipientStatus::JobRunning
+        } else if service.update.as_ref().is_some_and(|one| one.progress == Progress::Paused) {
+            RecipientStatus::UpdatePaused
+        } else {
+            RecipientStatus::Lagging(Lag::AwaitsRestart)
+        }
+    }
+}
+
+impl<'a> Comparison<'a> {
+    fn new(object: &'a Versioned, held: &[HeldVersion], wanted: Deliveries<'a>) -> Self {
+        let held = held.iter().filter(|held| held.object == object.id).copied().collect();
+        Self { object, held, wanted }
+    }
+
+    /// Ignores the grants that a consumer does not use. A unit may load only some of the files.
+    fn of_loaded_files(mut self) -> Self {
+        if !self.has_unwanted() {
+            self.wanted.retain(|(_, wanted)| self.held.contains(wanted));
+        }
+        self
+    }
+
+    fn wants(&self, held: &HeldVersion) -> bool {
+        self.wanted.iter().any(|(_, wanted)| wanted == held)
+    }
+
+    fn has_unwanted(&self) -> bool {
+        !self.held.iter().all(|held| self.wants(held))
+    }
+
+    fn lacks_wanted(&self) -> bool {
+        !self.wanted.iter().all(|(_, wanted)| self.held.contains(wanted))
+    }
+
+    fn recipient(
+        &self,
+        kind: HolderKind,
+        name: String,
+        node: NodeId,
+        lag: Option<RecipientStatus>,
+    ) -> Recipient {
+        let (grant, wanted) = self.wanted.first().copied().unzip();
+        let mut held = self.held.clone();
+        held.sort_by_key(|held| (Some(*held) != wanted, held.is_standby, self.wants(held)));
+        let mut held: Vec<_> = held.iter().map(|held| held.version).collect();
+        held.dedup();
+        let wanted = wanted.map(|wanted| wanted.version);
+        let is_canary = grant.is_some_and(is_current) && wanted == self.object.canary_version();
+        let exempt = grant.filter(|grant| !is_current(grant));
+        let exempt = exempt.map(|grant| RecipientStatus::Exempt(grant.version.clone()));
+        let status = lag.or(exempt).unwrap_or(RecipientStatus::Settled);
+        Recipient { kind, name, node, held, wanted, is_canary, status }
+    }
+}
+
+fn deliveries<'a>(service: Option<&'a Service>, object: &Versioned) -> Deliveries<'a> {
+    let grants = service.into_iter().flat_map(|one| &one.spec.task.grants);
+    let mut all: Deliveries<'a> = grants
+        .filter(|grant| grant.object == object.id && grant.is_file())
+        .filter_map(|grant| Some((grant, grant.held(object.resolve(&grant.version)?.number))))
+        .collect();
+    all.sort_by_key(|(grant, held)| (!is_current(grant), held.is_standby, held.version));
+    all.dedup_by_key(|(grant, _)| grant.version.clone());
+    all
+}
+
+fn is_current(grant: &Grant) -> bool {
+    grant.version == VersionRef::Label(VersionLabel::current())
+}

@@ -1,0 +1,200 @@
+//! Decides whether a scheduled rotation may disable older versions, and activate a new one.
+
+use std::collections::BTreeSet;
+
+use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::node::NodeStatus;
+use crate::secret::Versioned;
+use crate::secret::canary::Failure;
+use crate::service::task::{HeldVersion, Task, TaskState};
+use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse};
+use crate::service::{Grant, Service};
+use crate::state::State;
+
+/// Something that a round must wait for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::state) struct Obstacle {
+    /// The service or volume, and a stable reason that says what to do.
+    pub(in crate::state) cause: Failure,
+    /// Whether it needs an operator. Other obstacles are reported only after a minute.
+    pub(in crate::state) is_lasting: bool,
+}
+
+/// A search for holders that do not have the expected version.
+struct HolderSearch<'a> {
+    state: &'a State,
+    secret: &'a Versioned,
+    /// The expected version. Its `is_standby` selects the grants that the search covers.
+    wanted: HeldVersion,
+}
+
+impl State {
+    /// Returns `None` only if every version but the current one can be destroyed and disabled: no
+    /// grant names one, and no task, container or unit holds or may hold one, except as `standby`.
+    /// A lasting obstacle takes precedence. This runs in `apply`.
+    pub(in crate::state) fn dependent_on_older(&self, secret: &Versioned) -> Option<Obstacle> {
+        // There has never been another version.
+        if (secret.current(), secret.next) == (1, 2) {
+            return None;
+        }
+        let pins = self.services_granted(secret.id).filter_map(|service| pin(service, secret));
+        let canary = secret.canary_version().map(|version| {
+            let reason =
+                format!("a canary is testing version {version}: wait for it, or roll it back");
+            obstacle("", reason, false)
+        });
+        let wanted = HeldVersion::new(secret.id, secret.current());
+        most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, wanted }.run()))
+    }
+
+    /// Returns `None` only if every task, container and unit that was granted `standby` has the
+    /// pending version. Jobs do not count.
+    pub(in crate::state) fn lacking_pending(&self, secret: &Versioned) -> Option<Obstacle> {
+        let wanted = HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
+        HolderSearch { state: self, secret, wanted }.run()
+    }
+
+    /// Returns whether a task on a lost node must not be orphaned. It may still be running with a
+    /// scheduled secret, and its record is what keeps that version valid.
+    pub(crate) fn is_awaited_by_rotation(&self, task: &Task) -> bool {
+        let is_scheduled =
+            |id: ObjectId| self.any_value(id).is_some_and(|one| one.rotation().is_some());
+        self.is_unreachable(task.node) && task.held.iter().any(|held| is_scheduled(held.object))
+    }
+
+    /// Returns whether a node is still a member, but has stopped reporting.
+    pub(in crate::state) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.node(node).is_some() && !self.is_ready(node)
+    }
+}
+
+impl HolderSearch<'_> {
+    fn run(&self) -> Option<Obstacle> {
+        let (state, id) = (self.state, self.secret.id);
+        let services = state.services_holding(id);
+        // Tasks that have exited count, because a volume's files outlive its task.
+        let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
+        let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
+        let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
+        let of_tasks = services.iter().filter_map(|service| self.among_tasks(*service));
+        most_urgent(of_tasks.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))))
+    }
+
+    fn covers(&self, held: &HeldVersion) -> bool {
+        (held.object, held.is_standby) == (self.wanted.object, self.wanted.is_standby)
+    }
+
+    fn is_behind(&self, held: &[HeldVersion]) -> bool {
+        held.iter().any(|held| self.covers(held) && *held != self.wanted)
+    }
+
+    fn among_tasks(&self, id: ServiceId) -> Option<Obstacle> {
+        let Self { state, secret, wanted } = self;
+        let service = state.services.get(id.object());
+        if wanted.is_standby && service.is_some_and(|service| service.spec.is_job()) {
+            return None;
+        }
+        let mut grants =
+            service.iter().flat_map(|one| one.task_specs()).flat_map(|one| &one.grants);
+        let is_granted = grants.any(|grant| grant.delivers(wanted));
+        let moved = state.last_move(secret, id, |number| number != wanted.version);
+        let blocking = state.tasks.of_service(id).filter(|task| {
+            let is_in_transit =
+                !wanted.is_standby && state.may_hold_unreported(task) && task.seen < moved;
+            // The task was orphaned before the secret had a schedule.
+            let is_lost =
+                task.status.state == TaskState::Orphaned && state.is_unreachable(task.node);
+            is_in_transit || is_lost && is_granted || self.is_behind(&task.held)
+        });
+        let task = blocking.min_by_key(|task| (!self.is_down(task.node), task.node))?;
+        let name = state.holder_name(id);
+        let advice = if service.is_none() || task.desired > TaskState::Running {
+            "wait for it to stop".to_owned()
+        } else {
+            format!("check 'coffer service ps {name}' and that node's log")
+        };
+        Some(self.behind(&name, &format!("a task of {name}"), task.node, &advice))
+    }
+
+    fn among_volumes(&self, node: NodeId) -> Option<Obstacle> {
+        let report = self.state.volume_report(node)?;
+        let of_consumers = report.volumes.iter().filter_map(|one| {
+            let behind = one.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
+            let first = behind.min_by_key(|consumer| !needs_manual_restart(consumer))?;
+            Some(self.of_consumer(node, &one.volume, first))
+        });
+        // A container or unit may have started with these versions since the report.
+        let stale = report.volumes.iter().find(|one| self.is_behind(&one.shown)).map(|one| {
+            self.behind(
+                &one.volume,
+                &format!("volume {}", one.volume),
+                node,
+                "check that node's log",
+            )
+        });
+        let matters = |one: &VolumeUse| {
+            let consumed = one.consumers.iter().flat_map(|consumer| &consumer.held);
+            one.shown.iter().chain(consumed).any(|held| self.covers(held))
+        };
+        let blind = report.blind_spot_for(matters).map(|why| {
+            self.behind("", "a container or unit", node, &format!("repair that node ({why})"))
+        });
+        most_urgent(of_consumers.chain(stale).chain(blind))
+    }
+
+    fn of_consumer(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Obstacle {
+        let is_stuck =
+            needs_manual_restart(consumer) || self.state.restart_failure(volume).is_some();
+        let action = if is_stuck { "restart it" } else { "wait for it" };
+        let advice = format!("{action}, and see 'coffer volume ps {volume}'");
+        let found =
+            self.behind(volume, &format!("{} {}", consumer.kind, consumer.name), node, &advice);
+        Obstacle { is_lasting: found.is_lasting || is_stuck, ..found }
+    }
+
+    /// Describes a holder that is behind. `advice` applies unless its node is down.
+    fn behind(&self, service: &str, holder: &str, node: NodeId, advice: &str) -> Obstacle {
+        let (host, is_down) = (self.state.node_name(node), self.is_down(node));
+        let problem = if self.wanted.is_standby {
+            "may not have the new version as standby yet"
+        } else {
+            "may still use an old version"
+        };
+        let if_down = format!("the node is down, so start it or run 'coffer node rm {host}'");
+        let advice = if is_down { &if_down } else { advice };
+        obstacle(service, format!("{holder} on {host} {problem}: {advice}"), is_down)
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|node| node.status == NodeStatus::Down)
+    }
+}
+
+/// Finds a grant of a version other than the current one, whether or not the service has tasks.
+fn pin(service: &Service, secret: &Versioned) -> Option<Obstacle> {
+    let is_pin = |grant: &&Grant| {
+        grant.object == secret.id
+            && !grant.is_standby()
+            && secret.resolve(&grant.version).is_some_and(|one| one.number != secret.current())
+    };
+    let version = &service.spec.task.grants.iter().find(is_pin)?.version;
+    let kind = if service.spec.is_volume() { "volume" } else { "service" };
+    let name = service.spec.name.as_str();
+    let reason = format!(
+        "{kind} {name} is pinned to @{version}: grant it the current version with 'coffer {kind} update {name}', or remove it"
+    );
+    Some(obstacle(name, reason, true))
+}
+
+fn needs_manual_restart(consumer: &Consumer) -> bool {
+    consumer.kind == HolderKind::Unit && consumer.on_rotation != OnRotation::Restart
+}
+
+fn obstacle(service: &str, reason: String, is_lasting: bool) -> Obstacle {
+    Obstacle { cause: Failure { service: service.to_owned(), reason }, is_lasting }
+}
+
+/// Returns the first persistent obstacle, or the first obstacle if none is persistent.
+fn most_urgent(all: impl Iterator<Item = Obstacle>) -> Option<Obstacle> {
+    all.min_by_key(|one| !one.is_lasting)
+}

@@ -1,0 +1,151 @@
+//! Renames and copies secrets.
+
+use std::sync::Arc;
+
+use crate::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use crate::id::ObjectId;
+use crate::name::SecretName;
+use crate::secret::{Class, Versioned};
+use crate::service::{Service, TaskSpec};
+use crate::state::command::{NewObject, ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
+use crate::state::{Stamp, State};
+
+/// A way to put a secret's value under another name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transfer {
+    Move,
+    Copy,
+}
+
+impl Rights {
+    /// Finds the source of a move or copy, and checks that the caller could carry it out now.
+    pub fn find_source<'a>(
+        &self,
+        state: &'a State,
+        how: Transfer,
+        reference: &str,
+        target: &SecretName,
+    ) -> Result<&'a Arc<Versioned>, Refusal> {
+        let source = self.find_value(state, Class::Secret, reference)?;
+        let needs = state.needs_to_transfer(how, source.id, target);
+        needs.iter().try_for_each(|need| self.require(need))?;
+        state.require_transferable(how, source, target)?;
+        if how == Transfer::Copy {
+            state.refuse_deleted(source, source.current(), state.clock)?;
+        }
+        Ok(source)
+    }
+}
+
+impl State {
+    /// Returns the rights required for a move or copy. The caller may be able to read and grant the
+    /// target, and therefore needs both of those rights on the source.
+    pub(in crate::state) fn needs_to_transfer(
+        &self,
+        how: Transfer,
+        source: ObjectId,
+        target: &SecretName,
+    ) -> Vec<RequiredRight> {
+        let on_source = |verb| self.need_on_value(verb, Class::Secret, source);
+        let mut needs: Vec<_> = [Verb::Read, Verb::Use].into_iter().filter_map(on_source).collect();
+        if how == Transfer::Move {
+            needs.extend(on_source(Verb::Remove));
+            needs.extend(self.need_for_api_secret(source));
+        }
+        needs.push(RequiredRight::new(Verb::Write, Kind::Secret, target.shared()));
+        needs
+    }
+
+    fn require_transferable(
+        &self,
+        how: Transfer,
+        source: &Versioned,
+        target: &SecretName,
+    ) -> Result<(), Refusal> {
+        let is_move = how == Transfer::Move;
+        let only_changes_case =
+            is_move && source.name != *target && source.name.folded() == target.folded();
+        if self.secrets().by_name(&target.folded()).is_some() && !only_changes_case {
+            return Err(Refusal::NameTaken { kind: ObjectKind::Secret, name: target.to_string() });
+        }
+        if is_move && self.driver(source.id).is_some() {
+            let text = format!(
+                "cannot rename secret '{}', because its driver looks up the value by name. Create a new secret with --driver instead",
+                source.name
+            );
+            return Err(RefusalKind::Invalid.because(text).into());
+        }
+        Ok(())
+    }
+
+    /// Returns the memory charged for a rename: a longer name in the secret and in every grant, and
+    /// the whole secret if it moves into another team's quota.
+    pub(in crate::state) fn rename_bytes(&self, id: ObjectId, name: &SecretName) -> u64 {
+        let Some(secret) = self.secrets().get(id) else { return 0 };
+        let (old, new) = (secret.name.as_str(), name.as_str());
+        let specs = self.services.iter().flat_map(|service| all_specs(service));
+        let grants = specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == id);
+        let copies = grants.count().saturating_add(1);
+        let longer = new.len().saturating_sub(old.len()).saturating_mul(copies);
+        let moved = if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
+        moved.saturating_add(u64::try_from(longer).unwrap_or(u64::MAX))
+    }
+
+    pub(in crate::state) fn rename_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ObjectId,
+        name: SecretName,
+    ) -> Result<Outcome, Refusal> {
+        let mut secret = Versioned::clone(self.secrets.get(id)?);
+        self.require_transferable(Transfer::Move, &secret, &name)?;
+        // A watcher may be allowed to see only one of the names. The removal also lets audit
+        // queries find the secret by its old name.
+        stamp.event(ObjectKind::Secret, EventAction::Remove, id, secret.name.shared());
+        stamp.event(ObjectKind::Secret, EventAction::Create, id, name.shared());
+        stamp.audited = Some((String::new(), format!("renamed to {name}")));
+        self.rename_grants(id, &name);
+        // `updated_at` is kept, because the scheduler takes it as the time of the last new value.
+        (secret.name, secret.meta.version_index) = (name, stamp.index);
+        self.secrets.insert(secret);
+        self.delivery_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Renames a secret in every spec, because a grant is authorized by the name that it stores.
+    /// The specs keep their indexes, so no task is replaced.
+    fn rename_grants(&mut self, id: ObjectId, name: &SecretName) {
+        let has_grant = |spec: &TaskSpec| spec.grants.iter().any(|grant| grant.object == id);
+        let affected = self.services.iter().filter(|service| all_specs(service).any(has_grant));
+        let affected: Vec<_> = affected.map(|service| Service::clone(service)).collect();
+        for mut service in affected {
+            let previous = service.previous.as_mut().map(|spec| &mut Arc::make_mut(spec).task);
+            let specs = service.former.values_mut().chain([&mut service.spec.task]).chain(previous);
+            for spec in specs.filter(|spec| has_grant(spec)) {
+                let grants = Arc::make_mut(spec).grants.iter_mut();
+                grants
+                    .filter(|grant| grant.object == id)
+                    .for_each(|grant| grant.name = name.clone());
+            }
+            self.services.insert(service.id.object(), Arc::new(service));
+        }
+    }
+
+    pub(in crate::state) fn copy_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        source: (ObjectId, u32),
+        copy: NewObject,
+    ) -> Result<Outcome, Refusal> {
+        // No rights are checked on a missing source, so it must still exist.
+        self.require_readable(&[source], stamp.at)?;
+        self.create_secrets(stamp, Class::Secret, vec![copy])
+    }
+}
+
+/// Returns a service's current task spec, the earlier ones, and the one that a rollback restores.
+fn all_specs(service: &Service) -> impl Iterator<Item = &TaskSpec> {
+    let previous = service.previous.iter().map(|spec| &spec.task);
+    service.task_specs().chain(previous).map(AsRef::as_ref)
+}

@@ -1,0 +1,262 @@
+//! Moves removed secrets to the trash, undeletes and purges them, and selects the ones to purge
+//! when they expire or memory runs short.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::access::{Binding, Kind, Names, RefusalKind, RequiredRight, Rights, Verb};
+use crate::id::ObjectId;
+use crate::keys::seal::Sealed;
+use crate::name::Folded;
+use crate::secret::trash::{DeletedSecret, TRASH_BATCH_MAX, Trash, TrashChange, TrashStep};
+use crate::secret::{Class, Meta, Versioned};
+use crate::state::command::growth::CapacityError;
+use crate::state::command::{Action, ObjectKind, Outcome, Refusal, SecretAction};
+use crate::state::event::EventAction;
+use crate::state::{Stamp, State, not_found};
+use crate::time::Timestamp;
+
+/// A purge frees an extra 1% of the exceeded limit, up to this amount, so that the following writes
+/// do not each need a purge of their own.
+const HEADROOM_BYTES_MAX: u64 = 1 << 20;
+
+impl Rights {
+    /// Finds the deleted secret with this full ID, or else the most recently deleted ones with this
+    /// name, newest first. Only secrets that the caller may see are considered.
+    pub fn find_deleted(
+        &self,
+        state: &State,
+        reference: &str,
+        limit: usize,
+    ) -> Result<Vec<ObjectId>, Refusal> {
+        let is_seen =
+            |one: &&DeletedSecret| self.may(Verb::See, Kind::Secret, one.secret.name.as_str());
+        let by_id = ObjectId::parse(reference).ok().and_then(|id| state.trash.get(id));
+        if let Some(one) = by_id.filter(is_seen) {
+            return Ok(vec![one.secret.id]);
+        }
+        let named = state.trash.named(Folded::of(reference)).take_while(is_seen).take(limit);
+        let ids: Vec<_> = named.map(|one| one.secret.id).collect();
+        if ids.is_empty() {
+            let text =
+                format!("deleted secret {reference} not found; see: coffer secret ls --deleted");
+            return Err(RefusalKind::NotFound.because(text).into());
+        }
+        Ok(ids)
+    }
+
+    /// Finds the secret that `rm --purge` destroys. Returns `None` if only deleted secrets match.
+    pub fn find_to_purge(
+        &self,
+        state: &State,
+        reference: &str,
+    ) -> Result<Option<ObjectId>, Refusal> {
+        // Do not accept ID prefixes: a deleted secret's name could match another secret's ID by
+        // accident.
+        let id = ObjectId::parse(reference).ok();
+        let by_name = || state.secrets().by_name(&Folded::of(reference));
+        let live = match id {
+            Some(id) if state.trash.get(id).is_some() => None,
+            _ => id.and_then(|id| state.secrets().get(id)).or_else(by_name),
+        };
+        let live = live.filter(|one| self.may(Verb::See, Kind::Secret, one.name.as_str()));
+        if live.is_none() && self.find_deleted(state, reference, 1).is_err() {
+            let text = format!("secret {reference} not found: --purge needs a name or a full ID");
+            return Err(RefusalKind::NotFound.because(text).into());
+        }
+        Ok(live.map(|one| one.id))
+    }
+}
+
+impl Action {
+    /// Returns whether the action destroys secrets that have already been removed.
+    pub fn purges_deleted(&self) -> bool {
+        matches!(self, Self::Secret(SecretAction::Trash(change)) if change.step != TrashStep::Undelete)
+    }
+}
+
+impl State {
+    pub fn trash(&self) -> &Trash {
+        &self.trash
+    }
+
+    /// Returns every object of a class that has sealed values, including deleted secrets.
+    pub fn with_deleted(&self, class: Class) -> impl Iterator<Item = &Versioned> {
+        let deleted = self.trash.oldest_first().take_while(move |_| class.is_secret());
+        self.of_class(class).iter().map(AsRef::as_ref).chain(deleted.map(|one| &one.secret))
+    }
+
+    /// Returns the time at which a deleted secret expires under the current setting.
+    pub fn expiry_of(&self, deleted: &DeletedSecret) -> Timestamp {
+        deleted.deleted_at().plus(self.deleted_kept_secs().saturating_mul(1_000_000_000))
+    }
+
+    fn deleted_kept_secs(&self) -> u64 {
+        self.cluster().map_or(0, |cluster| cluster.settings.deleted_kept_secs())
+    }
+
+    /// Returns the next batch of deleted secrets that have expired.
+    pub fn expired_secrets(&self, now: Timestamp) -> Vec<ObjectId> {
+        let now = self.trusted_time(now);
+        let expired = self.trash.oldest_first().take_while(|one| self.expiry_of(one) <= now);
+        expired.take(TRASH_BATCH_MAX).map(|one| one.secret.id).collect()
+    }
+
+    /// Selects the deleted secrets to purge so that a rejected write to `name` fits: the oldest of
+    /// the same team. Names that belong to no team count as one team. Nothing is selected if
+    /// purging all of them would not be enough.
+    pub fn plan_room(&self, name: &str, error: CapacityError) -> Vec<ObjectId> {
+        let (used, limit) = match error {
+            CapacityError::Memory { used, budget } => (used, budget),
+            CapacityError::MemoryShare { used, share } => (used, share),
+            CapacityError::Tasks { .. } | CapacityError::TaskShare { .. } => return Vec::new(),
+        };
+        let needed = used.saturating_sub(limit);
+        let wanted = needed.saturating_add((limit / 100).min(HEADROOM_BYTES_MAX));
+        let (mut ids, mut freed) = (Vec::new(), 0_u64);
+        for one in self.deleted_of_team(name) {
+            let after = freed.saturating_add(one.secret.memory_bytes());
+            if freed >= needed && after > wanted {
+                break;
+            }
+            ids.push(one.secret.id);
+            freed = after;
+        }
+        if freed >= needed { ids } else { Vec::new() }
+    }
+
+    /// Returns the deleted secrets of the team that a name belongs to, oldest first.
+    fn deleted_of_team(&self, name: &str) -> Box<dyn Iterator<Item = &DeletedSecret> + '_> {
+        let bindings = || self.policy.bindings().filter(|one| !one.names.is_all());
+        let Some(team) = self.team_of(name) else {
+            return Box::new(self.trash.oldest_first().filter(is_outside(bindings())));
+        };
+        // A subtree without an admin can contain other teams.
+        let is_delegated =
+            bindings().any(|one| one.allows(Verb::Write, Kind::Access, team.as_str()));
+        let nested = bindings().filter(|one| {
+            let is_narrower = one.names != *team && team.covers(one.names.as_str());
+            team.is_path()
+                && !is_delegated
+                && is_narrower
+                && one.role.has(Verb::Write, Kind::Config)
+        });
+        let mut all: Vec<_> =
+            self.trash.matching(team.clone(), None).filter(is_outside(nested)).collect();
+        all.sort_by_key(|one| one.index());
+        Box::new(all.into_iter())
+    }
+
+    pub(in crate::state) fn needs_of_trash(&self, change: &TrashChange) -> Vec<RequiredRight> {
+        let verb = match change.step {
+            TrashStep::Undelete => Verb::Write,
+            TrashStep::Purge => Verb::Remove,
+            TrashStep::Expire | TrashStep::MakeRoom(_) => {
+                return vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)];
+            }
+        };
+        let need = |id: &ObjectId| {
+            let name = self.trash.get(*id)?.secret.name.shared();
+            Some(RequiredRight { id: Some(*id), ..RequiredRight::new(verb, Kind::Secret, name) })
+        };
+        change.ids.iter().filter_map(need).collect()
+    }
+
+    /// Keeps a secret that is being removed. A running canary is aborted.
+    pub(in crate::state) fn keep_deleted(&mut self, stamp: &Stamp, secret: &Versioned) {
+        if self.deleted_kept_secs() > 0 {
+            let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
+            let driver = self.drivers.get(&secret.id).cloned();
+            let secret = Versioned { meta, canary: 0, ..secret.clone() };
+            self.trash.insert(DeletedSecret { secret, driver });
+        }
+    }
+
+    pub(in crate::state) fn purge_secret(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ObjectId,
+    ) -> Result<Outcome, Refusal> {
+        self.remove_secret(stamp, Class::Secret, id)?;
+        self.trash.remove(id);
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn change_trash(
+        &mut self,
+        stamp: &mut Stamp,
+        change: TrashChange,
+    ) -> Result<Outcome, Refusal> {
+        let TrashChange { ids, seen, step } = change;
+        for id in &ids {
+            let deleted = self.trash.get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;
+            // The retention period may have been extended since the secrets were selected.
+            let is_early =
+                step == TrashStep::Expire && self.expiry_of(deleted) > self.trusted_time(stamp.at);
+            if is_early || deleted.index() > seen || self.secrets().get(*id).is_some() {
+                return Err(Refusal::OutOfSequence);
+            }
+        }
+        stamp.audited = match step {
+            TrashStep::Undelete => return self.undelete(stamp, &ids),
+            TrashStep::Purge => None,
+            TrashStep::Expire => Some((String::new(), "purged after the retention period".into())),
+            TrashStep::MakeRoom(writer) => {
+                let writer = writer.map(|name| name.to_string()).unwrap_or_default();
+                Some((writer, "purged early to free memory".into()))
+            }
+        };
+        for deleted in ids.into_iter().filter_map(|id| self.trash.remove(id)) {
+            let Versioned { id, name, .. } = &deleted.secret;
+            stamp.event(ObjectKind::Secret, EventAction::Remove, *id, name.shared());
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn undelete(&mut self, stamp: &mut Stamp, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
+        let (kind, mut names) = (ObjectKind::Secret, BTreeSet::new());
+        for name in ids.iter().filter_map(|id| Some(&self.trash.get(*id)?.secret.name)) {
+            if self.secrets().by_name(&name.folded()).is_some() {
+                let text = format!(
+                    "cannot undelete {name}: a secret with that name already exists. Rename it first with 'coffer secret mv'"
+                );
+                return Err(RefusalKind::Invalid.because(text).into());
+            }
+            if !names.insert(name.folded()) {
+                return Err(Refusal::NamedTwice { kind, name: name.clone() });
+            }
+        }
+        for deleted in ids.iter().filter_map(|id| self.trash.remove(*id)) {
+            let DeletedSecret { secret, driver } = Arc::unwrap_or_clone(deleted);
+            let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
+            stamp.event(kind, EventAction::Create, secret.id, secret.name.shared());
+            self.drivers.extend(driver.map(|driver| (secret.id, driver)));
+            let mut secret = Versioned { meta, ..secret };
+            secret.pause_rotation(stamp.index);
+            self.secrets.insert(secret);
+        }
+        self.delivery_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Stores a re-encrypted version of a deleted secret, unless it already uses the same data key
+    /// or a newer one.
+    pub(in crate::state) fn reseal_deleted(&mut self, id: ObjectId, number: u32, sealed: Sealed) {
+        let Some(mut deleted) = self.trash.get(id).cloned() else { return };
+        let version = deleted.secret.versions.iter_mut().find(|version| version.number == number);
+        if let Some(version) = version.filter(|version| version.sealed.epoch < sealed.epoch) {
+            version.sealed = sealed;
+            self.trash.insert(deleted);
+        }
+    }
+}
+
+/// Returns a filter for the deleted secrets that none of these bindings covers.
+fn is_outside<'a>(bindings: impl Iterator<Item = &'a Binding>) -> impl Fn(&&DeletedSecret) -> bool {
+    let teams = Names::widest(bindings.map(|binding| binding.names.clone())).into_iter();
+    let teams: BTreeMap<_, _> = teams.map(|team| (Folded::of(team.prefix()), team)).collect();
+    move |one| {
+        let nearest = teams.range(..=one.secret.name.folded()).next_back();
+        nearest.is_none_or(|(_, team)| !team.covers(one.secret.name.as_str()))
+    }
+}

@@ -1,0 +1,418 @@
+//! Creates, updates, rolls back and removes services, and tracks their rolling updates.
+
+pub(super) mod stopping;
+pub(super) mod tasks;
+pub(super) mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::access::required_rights::on_certificates;
+use super::secret::granted_files::require_servable;
+use super::{Stamp, State, no_version, not_found};
+use crate::access::{SubjectName, Verb};
+use crate::id::{ObjectId, ServiceId, TaskId};
+use crate::limits::FORMER_SPECS_MAX;
+use crate::name::Named;
+use crate::secret::{Class, Meta, VersionRef, Versioned};
+use crate::service::task::Task;
+use crate::service::{
+    Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
+};
+use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
+use crate::state::event::{EventAction, changes_of_service};
+use crate::time::Timestamp;
+
+impl State {
+    pub(super) fn create_service(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        spec: ServiceSpec,
+    ) -> Result<Outcome, Refusal> {
+        if self.services.get(id.object()).is_some() {
+            return Err(Refusal::OutOfSequence);
+        }
+        let service = Service::first(id, stamp.meta(), spec);
+        if self.services.by_name(&service.folded()).is_some() {
+            let name = service.spec.name.to_string();
+            return Err(Refusal::NameTaken { kind: ObjectKind::Service, name });
+        }
+        self.require_certifiable(&service.spec)?;
+        let spec = self.resolve_grants(service.spec)?;
+        self.deregister_name(stamp, spec.name.as_str());
+        self.put_service(stamp, EventAction::Create, Service { spec, ..service });
+        Ok(Outcome::Created(vec![id.object()]))
+    }
+
+    pub(super) fn update_service(
+        &mut self,
+        stamp: &mut Stamp,
+        update: UpdateService,
+    ) -> Result<Outcome, Refusal> {
+        let UpdateService { id, expected, spec } = update;
+        let service = self.service_at_version(id, expected)?;
+        if spec.name != service.spec.name {
+            return Err(Refusal::NoRename { name: service.spec.name.to_string() });
+        }
+        let (before, older) = (Arc::new(service.spec.clone()), service.previous.clone());
+        let changed = self.changed(stamp, service, *spec, Cause::Spec, String::new())?;
+        // Repeating an update must not overwrite the rollback target.
+        let is_said_again = changed.spec == *before;
+        let (previous, changed_by) = if is_said_again {
+            (older, changed.changed_by.clone())
+        } else {
+            (Some(before), stamp.author.clone())
+        };
+        let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+        self.put_service(
+            stamp,
+            EventAction::Update,
+            Service { meta, previous, changed_by, ..changed },
+        );
+        Ok(Outcome::Done)
+    }
+
+    /// Swaps the current and previous specs.
+    pub(super) fn rollback_service(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        expected: Option<u64>,
+    ) -> Result<Outcome, Refusal> {
+        let service = self.service_at_version(id, expected)?;
+        let name = service.spec.name.to_string();
+        let back = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
+        let previous = Some(Arc::new(service.spec.clone()));
+        let changed_by = stamp.author.clone();
+        let changed = self.changed(
+            stamp,
+            service,
+            ServiceSpec::clone(&back),
+            Cause::Rollback,
+            "manually requested rollback".to_owned(),
+        )?;
+        let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+        self.put_service(
+            stamp,
+            EventAction::Update,
+            Service { meta, previous, changed_by, ..changed },
+        );
+        Ok(Outcome::Done)
+    }
+
+    /// Runs a job again. It keeps its version index, so that an operator's update does not fail.
+    pub(super) fn rerun_job(&mut self, stamp: &mut Stamp, id: ServiceId) -> Result<(), Refusal> {
+        let job = self.service_at_version(id, None)?;
+        let spec = job.spec.clone();
+        let job = self.changed(stamp, job, spec, Cause::Spec, String::new())?;
+        self.put_service(stamp, EventAction::Update, job);
+        Ok(())
+    }
+
+    fn service_at_version(&self, id: ServiceId, expected: Option<u64>) -> Result<Service, Refusal> {
+        let service = self.services.get(id.object());
+        let service = service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;
+        if expected.is_some_and(|expected| expected != service.meta.version_index) {
+            return Err(Refusal::OutOfSequence);
+        }
+        Ok(Service::clone(service))
+    }
+
+    /// Returns the service with a new spec. Tasks that already run an identical spec are kept, but
+    /// a job always runs again.
+    fn changed(
+        &self,
+        stamp: &Stamp,
+        service: Service,
+        spec: ServiceSpec,
+        cause: Cause,
+        message: String,
+    ) -> Result<Service, Refusal> {
+        // A service can still be scaled after its profile was narrowed.
+        if spec.task.certificates != service.spec.task.certificates {
+            self.require_certifiable(&spec)?;
+        }
+        let spec = self.resolve_grants(spec)?;
+        let mut known = service.former.clone();
+        known.insert(service.spec_index, Arc::clone(&service.spec.task));
+        let same = known.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
+        let spec_index = same.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
+        let running = || {
+            let tasks = self.tasks.of_service(service.id);
+            tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
+        };
+        let used: BTreeSet<u64> = running().collect();
+        let back = service.spec_index;
+        known.retain(|index, _| *index != spec_index && (*index == back || used.contains(index)));
+        while known.len() > FORMER_SPECS_MAX {
+            known.pop_first();
+        }
+        let is_new = spec_index != back || cause == Cause::Rollback;
+        let is_old = used.iter().any(|index| *index != spec_index);
+        let update = match service.update {
+            _ if spec.is_job() => None,
+            // An update is still in progress, and the task spec has not changed.
+            Some(update) if !is_new && update.is_in_progress() => Some(update),
+            _ if is_new || is_old => Some(Update::started(stamp.index, stamp.at, cause, message)),
+            // No task needs replacing, so the status of the last finished update still applies.
+            update => update.filter(|update| update.progress == Progress::Done),
+        };
+        Ok(Service { spec, spec_index, former: known, update, ..service })
+    }
+
+    /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
+    /// numbers.
+    fn resolve_grants(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
+        let missing = |class| {
+            let grants = spec.task.grants.iter().filter(move |grant| grant.class == class);
+            let missing = grants.filter(|grant| self.granted_object(grant).is_none());
+            missing.map(|grant| grant.name.to_string()).collect::<Vec<_>>()
+        };
+        match (missing(Class::Secret), missing(Class::Config)) {
+            (names, _) if !names.is_empty() => {
+                return Err(Refusal::GrantedSecretsMissing { names });
+            }
+            (_, names) if !names.is_empty() => {
+                return Err(Refusal::GrantedConfigsMissing { names });
+            }
+            _ => {}
+        }
+        let mut numbers = BTreeMap::new();
+        for (at, grant) in spec.task.grants.iter().enumerate() {
+            let Some(object) = self.granted_object(grant) else { continue };
+            let version = object.resolve(&grant.version);
+            let version = version.ok_or_else(|| no_version(grant.class, object, &grant.version))?;
+            require_servable(grant, object)?;
+            numbers.insert(at, (object.as_ref(), version.number));
+        }
+        self.refuse_any_deleted(numbers.values().copied(), self.clock)?;
+        if spec.task.follow != Follow::Pinned {
+            return Ok(spec);
+        }
+        let pinned = spec.task.grants.iter().enumerate().map(|(at, grant)| {
+            // Registry credentials are never pinned, because an old version may no longer work.
+            let number = numbers.get(&at).copied().filter(|_| grant.is_file());
+            let number = number.map(|(_, number)| VersionRef::Number(number));
+            Grant { version: number.unwrap_or_else(|| grant.version.clone()), ..grant.clone() }
+        });
+        let task = TaskSpec { grants: pinned.collect(), ..TaskSpec::clone(&spec.task) };
+        Ok(ServiceSpec { task: Arc::new(task), ..spec })
+    }
+
+    /// Returns the object that a grant refers to, if its name still matches.
+    pub(super) fn granted_object(&self, grant: &Grant) -> Option<&Arc<Versioned>> {
+        self.of_class(grant.class).get(grant.object).filter(|object| object.name == grant.name)
+    }
+
+    fn put_service(&mut self, stamp: &mut Stamp, action: EventAction, service: Service) {
+        let service =
+            Service { team: self.team_of(service.spec.name.as_str()).cloned(), ..service };
+        let id = service.id;
+        let before = self.services.get(id.object()).cloned();
+        let changes = before.as_ref().and_then(|before| changes_of_service(before, &service));
+        if let Some(before) = before {
+            self.forget_grants(&before);
+            // A task whose spec is dropped has no known port.
+            let drops_spec = before.former.keys().any(|index| service.task_spec(*index).is_none());
+            let (old, new) = (&before.spec, &service.spec);
+            if drops_spec || old.name != new.name || old.labels != new.labels {
+                self.touch_catalog(stamp, &before);
+                self.touch_catalog(stamp, &service);
+            }
+        }
+        for grant in &service.spec.task.grants {
+            self.granted.insert((grant.object, id));
+        }
+        stamp.event_with_changes(
+            ObjectKind::Service,
+            action,
+            id.object(),
+            service.spec.name.as_str(),
+            changes,
+        );
+        self.services.insert(id.object(), Arc::new(service));
+        self.drop_unused_certificates(id);
+        self.workload_index = stamp.index;
+    }
+
+    fn forget_grants(&mut self, service: &Service) {
+        for grant in &service.spec.task.grants {
+            self.granted.remove(&(grant.object, service.id));
+        }
+    }
+
+    pub(super) fn remove_service(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+    ) -> Result<Outcome, Refusal> {
+        let Some(service) = self.services.remove(id.object()) else {
+            return Err(not_found(ObjectKind::Service, id.object()));
+        };
+        self.forget_grants(&service);
+        self.touch_catalog(stamp, &service);
+        self.drop_unused_certificates(id);
+        let name = service.spec.name.as_str();
+        stamp.event(ObjectKind::Service, EventAction::Remove, id.object(), name);
+        self.workload_index = stamp.index;
+        // Remove the registry credentials that a client supplied with the service, unless another
+        // service now uses them.
+        let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
+        for grant in registries {
+            let object = self.granted_object(grant);
+            let of = object.and_then(|object| object.labels.as_map().get(REGISTRY_AUTH_OF));
+            if of.is_some_and(|of| *of == name) {
+                self.remove_secret(stamp, grant.class, grant.object).ok();
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the services whose current spec refers to this secret or config.
+    pub(super) fn services_granted(&self, secret: ObjectId) -> impl Iterator<Item = &Arc<Service>> {
+        let first = (secret, ServiceId::from(ObjectId::LEAST));
+        let granted = self.granted.range(first..).take_while(move |(id, _)| *id == secret);
+        granted.filter_map(|(_, service)| self.services.get(service.object()))
+    }
+
+    /// Returns a task's spec, or `None` if its service was removed or has been updated many times
+    /// since.
+    pub fn task_spec(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
+        self.services.get(task.service.object())?.task_spec(task.spec_index)
+    }
+
+    /// Starts or ends a rolling update. A decision about a different update is ignored.
+    pub(super) fn advance_update(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        since: u64,
+        turn: UpdateTransition,
+    ) {
+        let Some(service) = self.services.get(id.object()).map(|one| Service::clone(one)) else {
+            return;
+        };
+        if service.update.as_ref().map_or(0, |update| update.since) != since {
+            return;
+        }
+        // Keep the version index except on a rollback, so that replacing tasks does not make an
+        // operator's update fail.
+        let turned = match (turn, service.update.clone()) {
+            (UpdateTransition::Begin, _) => {
+                let message = "secrets, configs or eligible nodes changed".to_owned();
+                let update = Some(Update::started(stamp.index, stamp.at, Cause::Values, message));
+                Service { update, ..service }
+            }
+            (UpdateTransition::Finish, Some(update)) => {
+                let message = format!("{} completed", update.word());
+                let update = Some(ended(update, stamp, Progress::Done, message));
+                Service { update, ..service }
+            }
+            (UpdateTransition::Pause(task), Some(update)) => {
+                paused(stamp, service, update, task, "")
+            }
+            (UpdateTransition::RollBack(task), Some(update)) => {
+                self.auto_rollback(stamp, service, update, task)
+            }
+            (
+                UpdateTransition::Finish
+                | UpdateTransition::Pause(_)
+                | UpdateTransition::RollBack(_),
+                None,
+            ) => return,
+        };
+        self.put_service(stamp, EventAction::Update, turned);
+    }
+
+    /// Returns the subject that last changed a service, if that subject is not allowed to use a
+    /// secret or config that a rollback would grant again.
+    fn author_without_right(
+        &self,
+        service: &Service,
+        back: &ServiceSpec,
+        now: Timestamp,
+    ) -> Option<SubjectName> {
+        let author = service.changed_by.clone()?;
+        let rights = self.policy.rights_of_subject(&author, now);
+        let has: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let mut regained = back.task.grants.iter().filter(|grant| !has.contains(&grant.object));
+        let lacks_value =
+            regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
+        let lacks_profile = back.task.certificates != service.spec.task.certificates
+            && on_certificates(back).any(|need| rights.require(&need).is_err());
+        (lacks_value || lacks_profile).then_some(author)
+    }
+
+    /// Rolls a failed update back to the previous spec. A rollback is never itself rolled back. If
+    /// the previous spec can no longer be used, the update is paused instead.
+    fn auto_rollback(
+        &self,
+        stamp: &Stamp,
+        service: Service,
+        update: Update,
+        task: TaskId,
+    ) -> Service {
+        let Some(back) = service.previous.clone() else {
+            return paused(stamp, service, update, task, "");
+        };
+        if only_removes_secrets(&back.task, &service.spec.task) {
+            let why = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
+            return paused(stamp, service, update, task, why);
+        }
+        if let Some(author) = self.author_without_right(&service, &back, stamp.at) {
+            let why = format!(
+                "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
+            );
+            return paused(stamp, service, update, task, &why);
+        }
+        match self.changed(
+            stamp,
+            service.clone(),
+            ServiceSpec::clone(&back),
+            Cause::Rollback,
+            failure_message(update.word(), "rolled back", task),
+        ) {
+            // Bump the version index, so that a client that read the failed spec cannot
+            // accidentally restore it with its next update.
+            Ok(changed) => {
+                let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
+                Service { meta, previous: None, ..changed }
+            }
+            Err(refusal) => {
+                let why = format!("; it cannot be rolled back: {refusal}");
+                paused(stamp, service, update, task, &why)
+            }
+        }
+    }
+}
+
+/// Returns whether an update removed secrets or fields and added none. A task must not be able to
+/// regain them simply by failing and triggering a rollback.
+fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
+    let secrets = |spec: &TaskSpec| -> BTreeSet<_> {
+        let secrets = spec.grants.iter().filter(|one| one.class.is_secret());
+        let certificates = spec.certificates.iter().map(|one| (one.digest(), None));
+        secrets.map(|one| (one.object, one.field.clone())).chain(certificates).collect()
+    };
+    let covers = |wide: &TaskSpec, narrow: &TaskSpec| {
+        let wide = secrets(wide);
+        secrets(narrow).difference(&wide).all(|(id, _)| wide.contains(&(*id, None)))
+    };
+    covers(before, after) && !covers(after, before)
+}
+
+fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &str) -> Service {
+    let message = failure_message(update.word(), "paused", task) + why;
+    let update = Some(ended(update, stamp, Progress::Paused, message));
+    Service { update, ..service }
+}
+
+/// Formats a failure message in Swarm's wording.
+fn failure_message(what: &str, became: &str, task: TaskId) -> String {
+    format!("{what} {became} due to failure or early termination of task {task}")
+}
+
+fn ended(update: Update, stamp: &Stamp, progress: Progress, message: String) -> Update {
+    Update { progress, ended_at: Some(stamp.at), message, ..update }
+}

@@ -1,0 +1,118 @@
+//! The task table and its indexes.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
+use crate::service::task::{HeldVersion, Task};
+use crate::state::Holder;
+
+/// All tasks, indexed by ID, service and node.
+#[derive(Clone, Debug, Default)]
+pub struct Tasks {
+    all: OrdMap<TaskId, Arc<Task>>,
+    /// The tasks, ordered by service and slot. Invariant: this index and `by_node` each have one
+    /// entry per task.
+    by_service: OrdSet<(ServiceId, u64, TaskId)>,
+    by_node: OrdSet<(NodeId, TaskId)>,
+    /// The number of each service's tasks that hold each version. Invariant: the counts match `all`
+    /// and are never 0.
+    held: OrdMap<(ObjectId, u32, ServiceId), u64>,
+}
+
+impl Tasks {
+    pub fn get(&self, id: TaskId) -> Option<&Arc<Task>> {
+        self.all.get(&id)
+    }
+
+    /// Returns all tasks, ordered by ID.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Task>> {
+        self.all.values()
+    }
+
+    /// Returns a service's tasks.
+    pub fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
+        let first = (service, 0, TaskId::from(ObjectId::LEAST));
+        let ids = self.by_service.range(first..).take_while(move |(id, ..)| *id == service);
+        ids.filter_map(|(.., task)| self.all.get(task))
+    }
+
+    /// Returns the tasks in one slot of a service.
+    pub fn of_slot(&self, service: ServiceId, slot: u64) -> impl Iterator<Item = &Arc<Task>> {
+        let first = (service, slot, TaskId::from(ObjectId::LEAST));
+        let is_its = move |(of, at, _): &&(ServiceId, u64, TaskId)| (*of, *at) == (service, slot);
+        let ids = self.by_service.range(first..).take_while(is_its);
+        ids.filter_map(|(.., task)| self.all.get(task))
+    }
+
+    /// Returns the tasks on a node.
+    pub fn on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
+        let first = (node, TaskId::from(ObjectId::LEAST));
+        let ids = self.by_node.range(first..).take_while(move |(id, _)| *id == node);
+        ids.filter_map(|(_, task)| self.all.get(task))
+    }
+
+    /// Returns the number of tasks.
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Returns whether there are no tasks.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Inserts a task, replacing any with the same ID. A task's service, slot and node never
+    /// change.
+    pub(in crate::state) fn insert(&mut self, task: Task) {
+        self.by_service.insert((task.service, task.slot, task.id));
+        self.by_node.insert((task.node, task.id));
+        let task = Arc::new(task);
+        let before = self.all.insert(task.id, Arc::clone(&task));
+        if before.as_ref().map(|before| &before.held) == Some(&task.held) {
+            return;
+        }
+        for key in
+            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        {
+            let count = self.held.entry(key).or_default();
+            *count = count.saturating_add(1);
+        }
+        if let Some(before) = before {
+            self.release_held(&before);
+        }
+    }
+
+    /// Decrements the holder count of each version that a removed or replaced task held.
+    fn release_held(&mut self, task: &Task) {
+        for key in
+            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        {
+            match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
+                0 => self.held.remove(&key),
+                left => self.held.insert(key, left),
+            };
+        }
+    }
+
+    /// Returns how many tasks of each service hold each version of an object, ordered by version
+    /// and then by service.
+    pub(in crate::state) fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
+        let first = (object, 0, ServiceId::from(ObjectId::LEAST));
+        let held = self.held.range(first..).take_while(move |((id, ..), _)| *id == object);
+        held.map(|((_, version, service), tasks)| Holder {
+            version: *version,
+            service: *service,
+            tasks: *tasks,
+        })
+    }
+
+    pub(in crate::state) fn remove(&mut self, id: TaskId) {
+        if let Some(task) = self.all.remove(&id) {
+            self.release_held(&task);
+            self.by_service.remove(&(task.service, task.slot, id));
+            self.by_node.remove(&(task.node, id));
+        }
+    }
+}
