@@ -23,6 +23,7 @@ mod policy;
 mod reading;
 mod root;
 pub(crate) mod schedule;
+mod secret;
 mod service;
 mod settings;
 mod stack;
@@ -30,7 +31,6 @@ mod stream;
 mod token;
 pub(crate) mod transfer;
 mod unsupported;
-mod value;
 mod volume;
 pub(crate) mod webhook;
 mod word;
@@ -54,7 +54,7 @@ pub(crate) use amount::{parse_bytes, parse_cpus, parse_ratio};
 pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};
 use backup::parse_time;
 pub(crate) use backup::{
-    BackupCommand, BackupKeyArgs, SaveBackupArgs, SwarmSettingsArgs, UpdateSwarmArgs,
+    BackupCommand, BackupKeyArgs, ClusterSettingsArgs, SaveBackupArgs, UpdateClusterArgs,
 };
 pub(crate) use ca::{CaArgs, CaCommand, CaLogArgs};
 pub(crate) use container::Registry;
@@ -68,6 +68,7 @@ pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
 pub(crate) use reading::{ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
 pub(crate) use root::RootArgs;
+pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand};
 pub(crate) use service::{
     CreateServiceArgs, LogsArgs, RunArgs, ServiceCommand, UpdateServiceArgs, WaitArgs,
 };
@@ -75,7 +76,6 @@ pub(crate) use settings::SettingArgs;
 pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
 pub(crate) use stream::{EventsArgs, Since};
 pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
-pub(crate) use value::{ChangeArgs, CreateArgs, RotateArgs, ValueCommand};
 pub(crate) use volume::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
 pub(crate) use words::{Words, parse as parse_words};
 
@@ -102,13 +102,13 @@ struct Cli {
 pub(crate) enum Command {
     /// Manage the swarm (this node's cluster)
     #[command(subcommand, visible_alias = "cluster")]
-    Swarm(SwarmCommand),
+    Swarm(ClusterCommand),
     /// Manage secrets
     #[command(subcommand)]
     Secret(SecretCommand),
     /// Manage configs (non-sensitive values)
     #[command(subcommand)]
-    Config(ValueCommand),
+    Config(SharedCommand),
     /// Manage TLS certificates for services and other programs
     #[command(subcommand, after_help = cert::GUIDE)]
     Cert(cert::CertCommand),
@@ -224,7 +224,7 @@ pub(crate) enum Shell {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum SwarmCommand {
+pub(crate) enum ClusterCommand {
     /// Initialize a swarm with this node as its first manager
     #[command(after_help = "Example:\n  coffer swarm init --advertise-addr 10.0.0.1")]
     Init {
@@ -246,7 +246,7 @@ pub(crate) enum SwarmCommand {
         #[arg(long, conflicts_with = "force_new_cluster")]
         volumes: bool,
         #[command(flatten)]
-        settings: SwarmSettingsArgs,
+        settings: ClusterSettingsArgs,
         /// External CA that signs certificates: protocol=cfssl,url=URL,cacert=FILE (repeatable)
         #[arg(long, value_name = "SPEC", value_parser = parse_external)]
         #[arg(conflicts_with = "force_new_cluster")]
@@ -273,7 +273,7 @@ pub(crate) enum SwarmCommand {
     #[command(after_help = "Examples:\n  coffer swarm update --autolock=true\n  \
                       coffer swarm update --api-addr 0.0.0.0:2376\n  \
                       coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
-    Update(UpdateSwarmArgs),
+    Update(UpdateClusterArgs),
     /// Show the API port's settings, and where each manager listens
     #[command(after_help = "Examples:\n  coffer swarm api\n  coffer swarm api --ca > api-ca.pem")]
     Api {
@@ -445,10 +445,10 @@ fn parse_filter(text: &str) -> Result<(String, String), ParseArgError> {
 /// Builds the full command tree, including its help text.
 pub(crate) fn command() -> clap::Command {
     let command = groups::group_commands(Cli::command());
-    let command = command.mut_subcommand("config", value::reword_for_configs);
+    let command = command.mut_subcommand("config", secret::reword_for_configs);
     let command = command.mut_subcommand("service", unsupported::add_service_flags);
     let command = command.mut_subcommand("service", service::hide_update_defaults);
-    let command = command.mut_subcommand("swarm", unsupported::add_swarm_flags);
+    let command = command.mut_subcommand("swarm", unsupported::add_cluster_flags);
     command.mut_subcommand("stack", unsupported::add_stack_flags)
 }
 
@@ -467,7 +467,7 @@ pub(crate) fn parse(
     typed: impl IntoIterator<Item = OsString>,
 ) -> Result<(Command, HostSelection), clap::Error> {
     let typed: Vec<OsString> = typed.into_iter().collect();
-    let again = |_| command().try_get_matches_from(value::with_default_length(&typed));
+    let again = |_| command().try_get_matches_from(secret::with_default_length(&typed));
     let matches = command().try_get_matches_from(&typed).or_else(again)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
     if let Command::Service(ServiceCommand::Create(create)) = &mut cli.command {

@@ -49,7 +49,7 @@ use tonic::transport::{self, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 use zeroize::Zeroizing;
 
-use crate::args::{SwarmSettingsArgs, UpdateSwarmArgs};
+use crate::args::{ClusterSettingsArgs, UpdateClusterArgs};
 use crate::context::Context;
 use crate::host::{DaemonAddr, Host, ReadConsistency};
 use crate::human::os_error;
@@ -219,7 +219,7 @@ impl Client {
         advertise_addr: String,
         autolock: bool,
         volumes: bool,
-        settings: &SwarmSettingsArgs,
+        settings: &ClusterSettingsArgs,
     ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
         let settings = Some(swarm_settings(settings));
         let request = v1::InitRequest {
@@ -264,9 +264,9 @@ impl Client {
 
     /// Updates the swarm's settings, including autolock. If this turns autolock on, returns the
     /// new, pending unlock key. A dry run only checks whether the change would be rejected.
-    pub(crate) async fn update_swarm(
+    pub(crate) async fn update_cluster(
         &self,
-        args: &UpdateSwarmArgs,
+        args: &UpdateClusterArgs,
         dry_run: bool,
     ) -> Result<Option<PendingKey>, CallError> {
         let mut settings = swarm_settings(&args.settings);
@@ -430,7 +430,7 @@ fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
     CallError::Broken { host: host.clone(), reason }
 }
 
-fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
+fn swarm_settings(args: &ClusterSettingsArgs) -> v1::SwarmSettings {
     v1::SwarmSettings {
         task_history_limit: args.task_history_limit,
         keep_deleted_secs: args.keep_deleted,

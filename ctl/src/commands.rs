@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod ca;
 mod cert;
+pub(crate) mod cluster;
 mod completion;
 mod console;
 mod context;
@@ -13,9 +14,9 @@ pub(crate) mod converge;
 pub(crate) mod dev;
 #[cfg(target_os = "linux")]
 pub(crate) mod doctor;
-mod each;
 pub(crate) mod events;
 mod export;
+mod for_each;
 mod import;
 pub(crate) mod keys;
 pub(crate) mod lock;
@@ -27,15 +28,14 @@ mod read;
 mod role_progress;
 pub(crate) mod root;
 pub(crate) mod run;
+pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod stack;
 pub(crate) mod status;
-pub(crate) mod swarm;
 pub(crate) mod tasks;
 mod time;
 mod token;
 mod version;
-pub(crate) mod versioned;
 mod volume;
 mod webhook;
 
@@ -43,8 +43,8 @@ use coffer_core::secret::Class;
 use coffer_core::state::Transfer;
 
 use crate::args::{
-    BackupCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand, SecretCommand,
-    ServiceCommand, SwarmCommand,
+    BackupCommand, ClusterCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand,
+    SecretCommand, ServiceCommand,
 };
 use crate::commands::tasks::TaskScope;
 use crate::exit::Failure;
@@ -56,25 +56,25 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
     let is_local = is_local_only(&command);
     let host = || if is_local { choice.local_host() } else { choice.host() };
     match command {
-        Command::Swarm(command) => swarm_command(&host()?, command).await,
+        Command::Swarm(command) => cluster_command(&host()?, command).await,
         Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
         Command::Secret(SecretCommand::Shared(command)) => {
-            Box::pin(versioned::run(&host()?, Class::Secret, *command)).await
+            Box::pin(secret::run(&host()?, Class::Secret, *command)).await
         }
         Command::Secret(SecretCommand::Undelete { prefix, version, references }) => {
-            Box::pin(versioned::trash::undelete(&host()?, prefix, version, &references)).await
+            Box::pin(secret::trash::undelete(&host()?, prefix, version, &references)).await
         }
         Command::Secret(SecretCommand::Mv(args)) => {
-            Box::pin(versioned::transfer::run(&host()?, Transfer::Move, args)).await
+            Box::pin(secret::transfer::run(&host()?, Transfer::Move, args)).await
         }
         Command::Secret(SecretCommand::Cp(args)) => {
-            Box::pin(versioned::transfer::run(&host()?, Transfer::Copy, args)).await
+            Box::pin(secret::transfer::run(&host()?, Transfer::Copy, args)).await
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
         Command::Access(command) => Box::pin(access::run(choice, command)).await,
         Command::Session(command) => Box::pin(login_command(choice, command)).await,
-        Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
+        Command::Config(command) => secret::run(&host()?, Class::Config, command).await,
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
@@ -109,7 +109,7 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
 /// Returns whether a command only works with the local daemon, either because it changes the
 /// daemon's machine or because the daemon serves it only on its Unix socket.
 fn is_local_only(command: &Command) -> bool {
-    use SwarmCommand::{Init, Join, Leave, Unlock};
+    use ClusterCommand::{Init, Join, Leave, Unlock};
     matches!(
         command,
         Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock) | Command::Backup(_)
@@ -128,9 +128,9 @@ async fn login_command(choice: &HostSelection, command: LoginCommand) -> Result<
     }
 }
 
-async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure> {
+async fn cluster_command(host: &Host, command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        SwarmCommand::Init {
+        ClusterCommand::Init {
             advertise_addr,
             autolock,
             volumes,
@@ -138,25 +138,25 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
             external_ca,
             settings,
             ..
-        } => swarm::init(host, advertise_addr, autolock, volumes, &settings, external_ca).await,
-        SwarmCommand::Init { yes, .. } => swarm::force_new_cluster(host, yes).await,
-        SwarmCommand::Join(args) => swarm::join(host, args).await,
-        SwarmCommand::Leave { force } => swarm::leave(host, force).await,
-        SwarmCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
+        } => cluster::init(host, advertise_addr, autolock, volumes, &settings, external_ca).await,
+        ClusterCommand::Init { yes, .. } => cluster::force_new_cluster(host, yes).await,
+        ClusterCommand::Join(args) => cluster::join(host, args).await,
+        ClusterCommand::Leave { force } => cluster::leave(host, force).await,
+        ClusterCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
             token::run(host, command).await
         }
-        SwarmCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, format, .. }) => {
-            swarm::join_token(host, &role.unwrap_or_default(), rotate, quiet, format).await
+        ClusterCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, format, .. }) => {
+            cluster::join_token(host, &role.unwrap_or_default(), rotate, quiet, format).await
         }
-        SwarmCommand::Update(args) => swarm::update(host, args).await,
-        SwarmCommand::UnlockKey { quiet, rotate, format } => {
+        ClusterCommand::Update(args) => cluster::update(host, args).await,
+        ClusterCommand::UnlockKey { quiet, rotate, format } => {
             lock::unlock_key(host, rotate, quiet, format).await
         }
-        SwarmCommand::Api { ca, format } => api_port::show(host, ca, format).await,
-        SwarmCommand::Time(args) => time::run(host, args).await,
-        SwarmCommand::Unlock => lock::unlock(host).await,
-        SwarmCommand::Ca(args) => ca::run(host, args).await,
-        SwarmCommand::RotateKeys { detach } => keys::rotate(host, detach).await,
+        ClusterCommand::Api { ca, format } => api_port::show(host, ca, format).await,
+        ClusterCommand::Time(args) => time::run(host, args).await,
+        ClusterCommand::Unlock => lock::unlock(host).await,
+        ClusterCommand::Ca(args) => ca::run(host, args).await,
+        ClusterCommand::RotateKeys { detach } => keys::rotate(host, detach).await,
     }
 }
 

@@ -21,7 +21,7 @@ mod inspect;
 mod limits;
 mod lines;
 mod listing;
-mod natural;
+mod natural_order;
 mod out;
 mod page;
 mod plaintext;

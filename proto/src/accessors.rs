@@ -36,8 +36,8 @@ words! {
 
 impl v1::Value {
     /// Returns the value's spec, or an empty spec if it has none.
-    pub fn spec(&self) -> &v1::ValueSpec {
-        static EMPTY: v1::ValueSpec = v1::ValueSpec {
+    pub fn spec(&self) -> &v1::SecretSpec {
+        static EMPTY: v1::SecretSpec = v1::SecretSpec {
             name: String::new(),
             labels: BTreeMap::new(),
             template_driver: String::new(),

@@ -98,7 +98,7 @@ fn rows() -> Vec<Row> {
         Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |all| {
             field(7, &field(2, &field(2, &all)))
         }),
-        Row::of::<v1::CreateValuesRequest>("values in a request", &field(1, b""), |all| all),
+        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |all| all),
         Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |all| all),
     ]
 }

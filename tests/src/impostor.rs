@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coffer_core::access::{Call, CallRule};
 use coffer_pki::Credentials;
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_storage::identity;
 use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKey, PeerKeys};
@@ -122,7 +122,7 @@ pub fn credentials(node: &Node) -> Credentials {
     let read = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+    let disk_key = DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
     identity::parse(disk_key.expose(), &read(identity::NAME))
         .expect("the state file should be valid")
 }
@@ -132,14 +132,14 @@ pub fn membership(node: &Node) -> Membership {
     let read = |name| {
         fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
     };
-    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+    let disk_key = DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
     Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid")
 }
 
 /// Reads a manager's peer keys. A worker has none.
 pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
     let read = |name| fs::read(node.state_dir().join("cluster").join(name)).ok();
-    let disk_key = DiskKey::parse(&read(diskkey::NAME)?).expect("the node is not locked");
+    let disk_key = DiskKey::parse(&read(disk_key::NAME)?).expect("the node is not locked");
     PeerKeys::parse(disk_key.expose(), &membership(node).context(), &read(peer::NAME)?).ok()
 }
 

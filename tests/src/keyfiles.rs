@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
 
@@ -22,7 +22,8 @@ impl KeyFiles {
             fs::read(node.state_dir().join("cluster").join(name))
                 .expect("the state file should exist")
         };
-        let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+        let disk_key =
+            DiskKey::parse(&read(disk_key::NAME)).expect("the node should not be locked");
         let own = Membership::parse(disk_key.expose(), &read(node::NAME))
             .expect("the state file should be valid");
         let file = read(keyring::NAME);

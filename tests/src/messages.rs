@@ -23,7 +23,7 @@ pub struct KeyStatus {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct ValueSpec {
+pub struct SecretSpec {
     #[prost(string, tag = "1")]
     pub name: String,
 }
@@ -31,7 +31,7 @@ pub struct ValueSpec {
 #[derive(Clone, PartialEq, Message)]
 pub struct NewValue {
     #[prost(message, optional, tag = "1")]
-    pub spec: Option<ValueSpec>,
+    pub spec: Option<SecretSpec>,
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
     #[prost(uint32, tag = "3")]
@@ -39,7 +39,7 @@ pub struct NewValue {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct CreateValuesRequest {
+pub struct CreateSecretsRequest {
     #[prost(message, repeated, tag = "1")]
     pub values: Vec<NewValue>,
     #[prost(bytes = "vec", tag = "2")]
@@ -47,7 +47,7 @@ pub struct CreateValuesRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct CreateValuesResponse {
+pub struct CreateSecretsResponse {
     #[prost(string, repeated, tag = "1")]
     pub ids: Vec<String>,
     #[prost(uint64, tag = "2")]
@@ -65,7 +65,7 @@ pub struct NewVersion {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct RotateValuesRequest {
+pub struct RotateSecretsRequest {
     #[prost(message, repeated, tag = "1")]
     pub versions: Vec<NewVersion>,
     #[prost(bool, tag = "2")]
@@ -77,7 +77,7 @@ pub struct RotateValuesRequest {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct RotateValuesResponse {
+pub struct RotateSecretsResponse {
     #[prost(uint32, repeated, tag = "1")]
     pub numbers: Vec<u32>,
     #[prost(uint64, tag = "2")]
@@ -85,13 +85,13 @@ pub struct RotateValuesResponse {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct InspectValueRequest {
+pub struct InspectSecretRequest {
     #[prost(string, tag = "1")]
     pub reference: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct InspectValueResponse {
+pub struct InspectSecretResponse {
     #[prost(message, optional, tag = "1")]
     pub value: Option<Value>,
     #[prost(uint64, tag = "2")]

@@ -127,7 +127,7 @@ pub struct RemoveCommand {
     #[prost(message, optional, tag = "3")]
     pub actor: Option<Actor>,
     #[prost(message, optional, tag = "12")]
-    pub remove: Option<OneValue>,
+    pub remove: Option<SecretId>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -143,7 +143,7 @@ pub struct Actor {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct OneValue {
+pub struct SecretId {
     #[prost(uint32, tag = "1")]
     pub class: u32,
     #[prost(string, tag = "2")]

@@ -6,8 +6,8 @@ mod certificates;
 mod list;
 mod overview;
 mod rollout;
+mod secret;
 mod services;
-mod value;
 
 use axum::Router;
 
@@ -21,5 +21,5 @@ pub(crate) fn routes() -> Router<Cluster> {
         .merge(list::routes())
         .merge(overview::routes())
         .merge(services::routes())
-        .merge(value::routes())
+        .merge(secret::routes())
 }

@@ -104,7 +104,7 @@ pub(crate) struct SaveBackupArgs {
 
 /// Settings shared by `swarm init` and `swarm update`.
 #[derive(Debug, Default, Args)]
-pub(crate) struct SwarmSettingsArgs {
+pub(crate) struct ClusterSettingsArgs {
     /// Validity period for new node certificates, such as 12h or 90d (initially 90d). Requires root
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) cert_expiry: Option<u64>,
@@ -133,7 +133,7 @@ pub(crate) struct SwarmSettingsArgs {
     pub(crate) dns_addr: Option<String>,
 }
 
-impl SwarmSettingsArgs {
+impl ClusterSettingsArgs {
     /// Returns whether no setting was specified.
     pub(crate) fn is_empty(&self) -> bool {
         self.cert_expiry.is_none()
@@ -152,13 +152,13 @@ impl SwarmSettingsArgs {
 
 /// Changes to swarm-wide settings. Omitted settings keep their values.
 #[derive(Debug, Args)]
-pub(crate) struct UpdateSwarmArgs {
+pub(crate) struct UpdateClusterArgs {
     /// Require the unlock key whenever a manager restarts
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) autolock: Option<bool>,
     #[command(flatten)]
-    pub(crate) settings: SwarmSettingsArgs,
+    pub(crate) settings: ClusterSettingsArgs,
     /// Secret with your own PEM certificate chain for the API port, or 'none'. Reloaded when it is
     /// rotated
     #[arg(long, value_name = "SECRET")]
@@ -184,7 +184,7 @@ pub(crate) struct UpdateSwarmArgs {
     pub(crate) external_ca: Vec<ExternalCa>,
 }
 
-impl UpdateSwarmArgs {
+impl UpdateClusterArgs {
     /// Returns whether any backup setting was specified.
     pub(crate) fn has_backup_settings(&self) -> bool {
         let Self { backup_every, backup_keep, backup_recipient, backup_dir, .. } = self;

@@ -10,13 +10,13 @@ use coffer_core::name::VariableName;
 use coffer_core::secret::fields::FieldName;
 
 use super::transfer::TransferArgs;
-use super::{ValueCommand, parse_filter};
+use super::{SharedCommand, parse_filter};
 
 /// The subcommands shared with `coffer config`, plus `read`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretCommand {
     #[command(flatten)]
-    Shared(Box<ValueCommand>),
+    Shared(Box<SharedCommand>),
     /// Restore removed secrets with all their versions
     #[command(
         after_help = "Requires the 'write' permission. Fails if the name is in use again.\n\nExamples:\n  coffer secret undelete db-password\n  coffer secret undelete --prefix prod/shop/"

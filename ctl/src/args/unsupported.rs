@@ -56,7 +56,7 @@ pub(super) fn add_stack_flags(stack: Command) -> Command {
 }
 
 /// Adds the unsupported `docker swarm` flags.
-pub(super) fn add_swarm_flags(swarm: Command) -> Command {
+pub(super) fn add_cluster_flags(swarm: Command) -> Command {
     const TUNING_FLAGS: UnsupportedFlags = &[(
         &["dispatcher-heartbeat", "max-snapshots", "snapshot-interval"],
         "managers tune this automatically; omit the flag",

@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
-use crate::args::UpdateSwarmArgs;
+use crate::args::UpdateClusterArgs;
 use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped};
 use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES, KEY_DERIVATION_DEADLINE};
@@ -93,7 +93,7 @@ impl Client {
     /// change.
     pub(crate) async fn schedule_backups(
         &self,
-        args: &UpdateSwarmArgs,
+        args: &UpdateClusterArgs,
         dry_run: bool,
     ) -> Result<(), CallError> {
         let request = v1::ScheduleBackupsRequest {

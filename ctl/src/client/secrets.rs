@@ -111,7 +111,7 @@ impl Client {
     ) -> Result<Vec<String>, CallError> {
         let count = values.len();
         let new_value = |(name, value): (String, Plaintext)| v1::NewValue {
-            spec: Some(v1::ValueSpec {
+            spec: Some(v1::SecretSpec {
                 name,
                 labels: options.labels.clone(),
                 template_driver: options.template_driver.clone(),
@@ -123,11 +123,11 @@ impl Client {
             is_object: options.is_object,
             expiry: options.expiry,
         };
-        let request = Wiped(v1::CreateValuesRequest {
+        let request = Wiped(v1::CreateSecretsRequest {
             values: values.into_iter().map(new_value).collect(),
             request_id: random::bytes::<16>().to_vec(),
         });
-        let answer: v1::CreateValuesResponse = self.send(class, "Create", request).await?;
+        let answer: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
         if answer.ids.len() == count && !answer.ids.iter().any(String::is_empty) {
             Ok(answer.ids)
         } else {
@@ -152,7 +152,7 @@ impl Client {
             is_object: rotation.content != Content::Raw,
             expires: rotation.expires,
         };
-        let request = Wiped(v1::RotateValuesRequest {
+        let request = Wiped(v1::RotateSecretsRequest {
             versions: values.into_iter().map(new_version).collect(),
             keep_pending: !rotation.is_active || rotation.canary > 0,
             canary: rotation.canary.into(),
@@ -161,7 +161,7 @@ impl Client {
             label: rotation.label,
             request_id: random::bytes::<16>().to_vec(),
         });
-        let answer: v1::RotateValuesResponse = self.send(class, "Rotate", request).await?;
+        let answer: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
         for name in answer.untested.iter().map(|name| out::printable(name)) {
             out::error_line(format_args!(
                 "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
@@ -194,8 +194,8 @@ impl Client {
         let filters: Vec<_> = filters.into_iter().map(pair).collect();
         let page = async |after| {
             let request =
-                v1::ListValuesRequest { after, filters: filters.clone(), ..Default::default() };
-            let page: v1::ListValuesResponse = self.call(class, "List", request).await?;
+                v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
+            let page: v1::ListSecretsResponse = self.call(class, "List", request).await?;
             Ok((page.values, page.next))
         };
         all_pages(&format!("{class}s"), page).await?.into_iter().map(value).collect()
@@ -206,8 +206,8 @@ impl Client {
         class: Class,
         reference: &str,
     ) -> Result<v1::Value, CallError> {
-        let request = v1::InspectValueRequest { reference: reference.to_owned() };
-        let answer: v1::InspectValueResponse = self.call(class, "Inspect", request).await?;
+        let request = v1::InspectSecretRequest { reference: reference.to_owned() };
+        let answer: v1::InspectSecretResponse = self.call(class, "Inspect", request).await?;
         let missing = || invalid_response(format!("the {class} is missing"));
         value(answer.value.ok_or_else(missing)?)
     }
@@ -217,7 +217,7 @@ impl Client {
         class: Class,
         reference: &str,
     ) -> Result<(), CallError> {
-        let request = v1::RemoveValueRequest { reference: reference.to_owned() };
+        let request = v1::RemoveSecretRequest { reference: reference.to_owned() };
         self.change(class, "Remove", request).await
     }
 
@@ -229,9 +229,9 @@ impl Client {
         values: Vec<(String, String)>,
         canary: u32,
     ) -> Result<(), CallError> {
-        let one = |(reference, version)| v1::ActivateValue { reference, version };
+        let one = |(reference, version)| v1::ActivateSecret { reference, version };
         let values = values.into_iter().map(one).collect();
-        self.change(class, "Activate", v1::ActivateValuesRequest { values, canary }).await
+        self.change(class, "Activate", v1::ActivateSecretsRequest { values, canary }).await
     }
 
     /// Rolls back the objects atomically, and returns the old and new version of each.
@@ -240,8 +240,8 @@ impl Client {
         class: Class,
         references: &[String],
     ) -> Result<Vec<RollbackStep>, CallError> {
-        let request = v1::RollbackValuesRequest { references: references.to_vec() };
-        let answer: v1::RollbackValuesResponse = self.call(class, "Rollback", request).await?;
+        let request = v1::RollbackSecretsRequest { references: references.to_vec() };
+        let answer: v1::RollbackSecretsResponse = self.call(class, "Rollback", request).await?;
         if answer.steps.len() == references.len() {
             Ok(answer.steps)
         } else {
@@ -270,7 +270,7 @@ impl Client {
             Some((labels, seen)) => (Some(v1::Labels { labels }), seen),
             None => (None, 0),
         };
-        let request = v1::UpdateValueRequest {
+        let request = v1::UpdateSecretRequest {
             reference: reference.to_owned(),
             expected,
             labels,
@@ -325,13 +325,13 @@ impl Client {
     }
 }
 
-impl Wipe for v1::CreateValuesRequest {
+impl Wipe for v1::CreateSecretsRequest {
     fn wipe(&mut self) {
         self.values.iter_mut().for_each(|value| value.value.zeroize());
     }
 }
 
-impl Wipe for v1::RotateValuesRequest {
+impl Wipe for v1::RotateSecretsRequest {
     fn wipe(&mut self) {
         self.versions.iter_mut().for_each(|version| version.value.zeroize());
     }

@@ -18,7 +18,7 @@ impl Client {
             filters.into_iter().map(|(key, value)| v1::Filter { key, value }).collect();
         let page = async |after| {
             let request =
-                v1::ListValuesRequest { after, filters: filters.clone(), ..Default::default() };
+                v1::ListSecretsRequest { after, filters: filters.clone(), ..Default::default() };
             let page: v1::ListDeletedResponse =
                 self.call(Class::Secret, "ListDeleted", request).await?;
             Ok((page.secrets, page.next))
@@ -40,7 +40,7 @@ impl Client {
         &self,
         reference: &str,
     ) -> Result<v1::PurgeSecretResponse, CallError> {
-        let request = v1::RemoveValueRequest { reference: reference.to_owned() };
+        let request = v1::RemoveSecretRequest { reference: reference.to_owned() };
         self.call(Class::Secret, "Purge", request).await
     }
 

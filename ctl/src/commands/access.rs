@@ -21,8 +21,8 @@ use crate::args::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
 };
 use crate::client::{self, Binding, Client, GrantResponse, IdentityChange};
-use crate::commands::each;
-use crate::commands::versioned::confirm;
+use crate::commands::for_each;
+use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
 use crate::{human, out};
@@ -198,7 +198,7 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         ..IdentityChange::default()
     };
     let done =
-        each::print_done(names, async |name| client.update_identity(change(name)).await).await;
+        for_each::print_done(names, async |name| client.update_identity(change(name)).await).await;
     if suspended {
         rotation_advice(&client, names).await.iter().try_for_each(out::progress)?;
     }
@@ -208,7 +208,7 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let advice = rotation_advice(&client, names).await;
-    let done = each::print_done(names, async |name| client.remove_subject(name).await).await;
+    let done = for_each::print_done(names, async |name| client.remove_subject(name).await).await;
     advice.iter().try_for_each(out::progress)?;
     done
 }

@@ -3,7 +3,7 @@
 use coffer_proto::v1::{ApiPortManager, ApiPortResponse};
 use serde::Serialize;
 
-use super::swarm::SwarmError;
+use super::cluster::ClusterError;
 use crate::args::JsonArgs;
 use crate::client::Client;
 use crate::exit::Failure;
@@ -58,7 +58,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
     let port = Client::connect(host).await?.api_port().await?;
     if only_ca {
         return match port.ca.trim_end() {
-            "" => Err(SwarmError::ApiPortOff.into()),
+            "" => Err(ClusterError::ApiPortOff.into()),
             ca => Ok(out::line(ca)?),
         };
     }
@@ -93,7 +93,7 @@ pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
     out::progress(format_args!("\n{}", manager_table(&port)))?;
     let listeners = || port.managers.iter().filter_map(|one| one.listener.as_ref());
     if let Some(failed) = listeners().find(|one| !one.problem.is_empty()) {
-        return Err(SwarmError::ApiPortFailed(failed.problem.clone()).into());
+        return Err(ClusterError::ApiPortFailed(failed.problem.clone()).into());
     }
     if listeners().any(|one| !one.addr.is_empty() || one.consul_url.starts_with("https:")) {
         out::progress("\nTo get the CA that HTTPS clients must trust, run: coffer swarm api --ca")?;

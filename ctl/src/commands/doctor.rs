@@ -1,8 +1,8 @@
 //! `coffer doctor`: checks this machine's setup and suggests fixes. Works without a daemon.
 
 mod cluster;
+mod findings;
 mod flushes;
-mod judge;
 mod probe;
 
 use std::path::Path;
@@ -97,19 +97,19 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
 }
 
 fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
-    let mut findings = vec![judge::kernel(&probe::kernel()), judge::fuse(probe::fuse())];
-    findings.extend(probe::user_namespaces().map(judge::user_namespaces));
-    findings.push(judge::locked_memory(probe::locked_memory()));
-    findings.push(judge::descriptors(probe::descriptors()));
-    findings.push(judge::swap(probe::swap().as_deref()));
-    findings.push(judge::core_dumps(probe::core_pattern().as_deref()));
-    findings.push(judge::clock(probe::clock()));
-    findings.push(judge::space(probe::space(&args.state_dir)));
-    findings.push(judge::file_system(probe::file_system(&args.state_dir).as_deref()));
-    findings.push(judge::flush(flushes::measure(&args.state_dir)));
-    findings.push(judge::port(probe::port(args.listen_addr), args.listen_addr));
-    findings.push(judge::state_dir(&args.state_dir, probe::entry(&args.state_dir)));
-    findings.push(judge::socket(socket, probe::entry(socket), probe::may_connect(socket)));
+    let mut findings = vec![findings::kernel(&probe::kernel()), findings::fuse(probe::fuse())];
+    findings.extend(probe::user_namespaces().map(findings::user_namespaces));
+    findings.push(findings::locked_memory(probe::locked_memory()));
+    findings.push(findings::descriptors(probe::descriptors()));
+    findings.push(findings::swap(probe::swap().as_deref()));
+    findings.push(findings::core_dumps(probe::core_pattern().as_deref()));
+    findings.push(findings::clock(probe::clock()));
+    findings.push(findings::space(probe::space(&args.state_dir)));
+    findings.push(findings::file_system(probe::file_system(&args.state_dir).as_deref()));
+    findings.push(findings::flush(flushes::measure(&args.state_dir)));
+    findings.push(findings::port(probe::port(args.listen_addr), args.listen_addr));
+    findings.push(findings::state_dir(&args.state_dir, probe::entry(&args.state_dir)));
+    findings.push(findings::socket(socket, probe::entry(socket), probe::may_connect(socket)));
     findings
 }
 

@@ -12,13 +12,13 @@ use serde_json::Value;
 
 use crate::args::{FilterArgs, ListArgs, ReenrollArgs, UpdateNodeArgs};
 use crate::client::{Client, Labels};
-use crate::commands::{each, role_progress};
+use crate::commands::{for_each, role_progress};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, shown};
-use crate::{clock, human, natural, out};
+use crate::{clock, human, natural_order, out};
 
 const COLUMNS: &[Column] = &[
     ID_COLUMN,
@@ -45,7 +45,7 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
             && filters.admits_labels("label", &node.engine_labels)
             && filters.admits_labels("node.label", &node.labels)
     });
-    nodes.sort_by(|a, b| natural::compare(&a.hostname, &b.hostname));
+    nodes.sort_by(|a, b| natural_order::compare(&a.hostname, &b.hostname));
     let rows = nodes.into_iter().map(|node| row(node, &self_id)).collect();
     Listing { columns: COLUMNS, rows }.print(&format)
 }
@@ -101,7 +101,7 @@ pub(crate) async fn inspect(
     let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
-        each::find(references, async |reference| client.inspect_node(reference).await).await;
+        for_each::find(references, async |reference| client.inspect_node(reference).await).await;
     out::text(if is_pretty {
         let texts = found.iter().map(|node| pretty::text(node, clock::now_ns()));
         texts.collect::<Vec<_>>().join("\n")
@@ -218,7 +218,8 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
 /// Removes the nodes, reporting any errors at the end.
 pub(crate) async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    each::print_done(references, async |reference| client.remove_node(reference, force).await).await
+    for_each::print_done(references, async |reference| client.remove_node(reference, force).await)
+        .await
 }
 
 #[cfg(test)]

@@ -10,13 +10,13 @@ use coffer_service_spec::{Service, docker};
 
 use crate::args::{FilterArgs, ListArgs};
 use crate::client::Client;
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{clock, natural, out, table};
+use crate::{clock, natural_order, out, table};
 pub(crate) use change::{
     change_files, create, grant_files, grant_registry, refuse_duplicates, rollback, scale, update,
     wait,
@@ -46,7 +46,7 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     parse_filters(&filter.filters, FILTERS)?;
     let mut services = Client::connect(host).await?.list_services().await?;
     services.retain(|service| !service.spec.is_volume());
-    services.sort_by(|a, b| natural::compare(a.spec.name.as_str(), b.spec.name.as_str()));
+    services.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
     show(services, args, filter)
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn inspect(
     let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
-        each::find(references, async |reference| client.inspect_service(reference).await).await;
+        for_each::find(references, async |reference| client.inspect_service(reference).await).await;
     out::text(if is_pretty {
         let texts = found.iter().map(|service| pretty::text(service, clock::now_ns()));
         texts.collect::<Vec<_>>().join("\n")
@@ -128,7 +128,7 @@ pub(crate) async fn inspect(
 /// Removes the services, and prints the name or ID of each one that was removed.
 pub(crate) async fn remove(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    each::print_done(references, async |reference| client.remove_service(reference).await).await
+    for_each::print_done(references, async |reference| client.remove_service(reference).await).await
 }
 
 /// Removes services, and kills their tasks.
@@ -139,7 +139,7 @@ pub(crate) async fn remove_and_kill(host: &Host, references: &[String]) -> Resul
         client.remove_service(&id).await?;
         Ok((reference.to_owned(), client.kill_tasks(&id).await?.1))
     };
-    let (removed, errors) = each::find(references, remove).await;
+    let (removed, errors) = for_each::find(references, remove).await;
     removed.iter().try_for_each(|(reference, _)| out::progress(reference))?;
     exit::all(errors)?;
     require_no_engines(removed.into_iter().flat_map(|(_, engines)| engines).collect())

@@ -24,7 +24,7 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::COMPOSE_BYTES_MAX;
 use crate::listing::{Column, Format, Listing, Row, shown};
-use crate::{natural, out};
+use crate::{natural_order, out};
 
 /// An error from a stack command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +82,7 @@ async fn stack_services(client: &Client, stack: &str) -> Result<Vec<Service>, Fa
     services.retain(|service| {
         service.spec.labels.as_map().get(STACK_LABEL).is_some_and(|of| of == stack)
     });
-    services.sort_by(|a, b| natural::compare(a.spec.name.as_str(), b.spec.name.as_str()));
+    services.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
     Ok(services)
 }
 
@@ -96,7 +96,7 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
         }
     }
     let mut stacks: Vec<_> = stacks.into_iter().collect();
-    stacks.sort_by(|(a, _), (b, _)| natural::compare(a, b));
+    stacks.sort_by(|(a, _), (b, _)| natural_order::compare(a, b));
     let row = |(name, services): (String, u64)| Row {
         cells: vec![name, services.to_string()],
         labels: Labels::new(),

@@ -19,7 +19,7 @@ use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::{clock, human, natural, table};
+use crate::{clock, human, natural_order, table};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),
@@ -179,7 +179,8 @@ fn rows_of(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
                 Reverse(task.status_at),
             )
         };
-        natural::compare(&a.service_name, &b.service_name).then_with(|| order(a).cmp(&order(b)))
+        natural_order::compare(&a.service_name, &b.service_name)
+            .then_with(|| order(a).cmp(&order(b)))
     });
     let mut last = None;
     let named = tasks.into_iter().map(|task| {

@@ -7,7 +7,7 @@ use coffer_proto::v1::TimeResponse;
 use coffer_proto::v1::time_request::Change;
 use serde_json::json;
 
-use super::versioned::confirm::is_confirmed;
+use super::secret::confirm::is_confirmed;
 use crate::args::TimeArgs;
 use crate::client::Client;
 use crate::exit::Failure;

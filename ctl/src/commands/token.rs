@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
 use crate::client::{Client, Labels};
-use crate::commands::each;
-use crate::commands::swarm::{join_text, parse_role};
+use crate::commands::cluster::{join_text, parse_role};
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, shown};
@@ -116,7 +116,7 @@ fn times(token: &Token, now_ns: i64) -> [String; 2] {
 
 async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    each::print_done(references, async |reference| client.revoke_token(reference).await).await
+    for_each::print_done(references, async |reference| client.revoke_token(reference).await).await
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::commands::service;
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{grant, natural, out};
+use crate::{grant, natural_order, out};
 
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
@@ -223,8 +223,8 @@ async fn list_readers(
 fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
     let mut consumers: Vec<_> = status.consumers.iter().collect();
     consumers.sort_by(|a, b| {
-        natural::compare(&a.node_hostname, &b.node_hostname)
-            .then_with(|| natural::compare(&a.name, &b.name))
+        natural_order::compare(&a.node_hostname, &b.node_hostname)
+            .then_with(|| natural_order::compare(&a.name, &b.name))
     });
     let row = |one: &VolumeConsumer| {
         let versions = one.held.iter().map(|held| {
@@ -268,7 +268,7 @@ async fn remove_one(client: &Client, force: bool, reference: &str) -> Result<(),
 async fn volumes(client: &Client) -> Result<Vec<Service>, CallError> {
     let mut volumes = client.list_services().await?;
     volumes.retain(|service| service.spec.is_volume());
-    volumes.sort_by(|a, b| natural::compare(a.spec.name.as_str(), b.spec.name.as_str()));
+    volumes.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
     Ok(volumes)
 }
 

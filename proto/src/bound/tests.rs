@@ -62,10 +62,10 @@ fn largest_request_fits_the_storage_limit() {
     // Use the maximum number of objects per request, with as many labels as the API limit allows.
     const OBJECTS: usize = 10_000;
     let label = |n: usize| (format!("{n:04}"), String::new());
-    let mut called = v1::CreateValuesRequest::default();
+    let mut called = v1::CreateSecretsRequest::default();
     for _ in 0..OBJECTS {
         let labels = (0..13).map(label).collect();
-        let spec = v1::ValueSpec { name: "n".repeat(64), labels, ..Default::default() };
+        let spec = v1::SecretSpec { name: "n".repeat(64), labels, ..Default::default() };
         called.values.push(v1::NewValue { spec: Some(spec), value: vec![1], ..Default::default() });
     }
     let stored = called.values.iter().map(|value| stored::NewValue {
@@ -79,10 +79,10 @@ fn largest_request_fits_the_storage_limit() {
         driver: None,
         expiry: None,
     });
-    let stored = stored::CreateValues { class: 1, values: stored.collect() };
+    let stored = stored::CreateSecrets { class: 1, values: stored.collect() };
     let (called, stored) = (called.encode_to_vec(), stored.encode_to_vec());
-    let called = estimated_bytes(v1::CreateValuesRequest::SHAPE, &called);
-    let stored = estimated_bytes(stored::CreateValues::SHAPE, &stored);
+    let called = estimated_bytes(v1::CreateSecretsRequest::SHAPE, &called);
+    let stored = estimated_bytes(stored::CreateSecrets::SHAPE, &stored);
     assert!(called < MESSAGE_MEMORY_BYTES_MAX, "{called}");
     let more = stored.saturating_sub(called);
     assert!(more < STORED_MEMORY_BYTES_MAX - MESSAGE_MEMORY_BYTES_MAX, "{more} bytes more");
@@ -104,7 +104,7 @@ fn small_messages_cannot_exceed_the_limit() {
         shape.fields.iter().map(of).max().unwrap_or_default() + BLOCK_BYTES
     }
     for shape in [
-        v1::CreateValuesRequest::SHAPE,
+        v1::CreateSecretsRequest::SHAPE,
         v1::CreateServiceRequest::SHAPE,
         v1::ListTasksResponse::SHAPE,
         stored::Entry::SHAPE,

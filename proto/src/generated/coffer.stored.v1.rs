@@ -80,9 +80,9 @@ pub mod command {
         #[prost(message, tag = "10")]
         CreateCluster(super::CreateCluster),
         #[prost(message, tag = "11")]
-        Create(super::CreateValues),
+        Create(super::CreateSecrets),
         #[prost(message, tag = "12")]
-        Remove(super::OneValue),
+        Remove(super::SecretId),
         /// The ID of a secret to destroy without moving it to the trash.
         #[prost(string, tag = "230")]
         PurgeSecret(::prost::alloc::string::String),
@@ -159,7 +159,7 @@ pub mod command {
         #[prost(message, tag = "48")]
         Root(super::RootStep),
         #[prost(message, tag = "49")]
-        AllowRejoin(super::AllowRejoin),
+        Reenroll(super::Reenroll),
         #[prost(message, tag = "70")]
         UpdateService(super::UpdateService),
         #[prost(message, tag = "71")]
@@ -454,7 +454,7 @@ pub struct CreateCluster {
 }
 /// `class` is 0 for secrets and 1 for configs.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CreateValues {
+pub struct CreateSecrets {
     #[prost(uint32, tag = "1")]
     pub class: u32,
     #[prost(message, repeated, tag = "2")]
@@ -562,7 +562,7 @@ pub struct CopySecret {
     pub copy: ::core::option::Option<NewValue>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OneValue {
+pub struct SecretId {
     #[prost(uint32, tag = "1")]
     pub class: u32,
     #[prost(string, tag = "2")]
@@ -2533,7 +2533,7 @@ pub struct Token {
 }
 /// Allows a node to rejoin until a deadline, in seconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AllowRejoin {
+pub struct Reenroll {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]

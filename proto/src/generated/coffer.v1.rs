@@ -2159,7 +2159,7 @@ pub struct KeyStatus {
     pub epochs_kept: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ValueSpec {
+pub struct SecretSpec {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -2205,7 +2205,7 @@ pub struct Value {
     #[prost(int64, tag = "4")]
     pub updated_at: i64,
     #[prost(message, optional, tag = "5")]
-    pub spec: ::core::option::Option<ValueSpec>,
+    pub spec: ::core::option::Option<SecretSpec>,
     /// The number of the version that tasks read.
     #[prost(uint32, tag = "6")]
     pub current: u32,
@@ -2296,7 +2296,7 @@ pub struct Holder {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NewValue {
     #[prost(message, optional, tag = "1")]
-    pub spec: ::core::option::Option<ValueSpec>,
+    pub spec: ::core::option::Option<SecretSpec>,
     /// The plaintext value. The manager seals it before storing or forwarding it.
     #[prost(bytes = "vec", tag = "2")]
     pub value: ::prost::alloc::vec::Vec<u8>,
@@ -2323,7 +2323,7 @@ pub struct ExpiryChange {
     pub warn_secs: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CreateValuesRequest {
+pub struct CreateSecretsRequest {
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<NewValue>,
     /// Sixteen random bytes that make retries idempotent. If empty, retries are not deduplicated.
@@ -2331,7 +2331,7 @@ pub struct CreateValuesRequest {
     pub request_id: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateValuesResponse {
+pub struct CreateSecretsResponse {
     /// In request order.
     #[prost(string, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2347,7 +2347,7 @@ pub struct Filter {
     pub value: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListValuesRequest {
+pub struct ListSecretsRequest {
     /// The page size, or 0 for the server's default.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
@@ -2368,7 +2368,7 @@ pub struct ListValuesRequest {
     pub is_brief: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListValuesResponse {
+pub struct ListSecretsResponse {
     /// Plain names come first, ordered without regard to case, and then paths, ordered by bytes.
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<Value>,
@@ -2383,12 +2383,12 @@ pub struct ListValuesResponse {
     pub index: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InspectValueRequest {
+pub struct InspectSecretRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct InspectValueResponse {
+pub struct InspectSecretResponse {
     #[prost(message, optional, tag = "1")]
     pub value: ::core::option::Option<Value>,
     #[prost(uint64, tag = "2")]
@@ -2431,7 +2431,7 @@ pub struct PlainValue {
     pub is_object: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveValueRequest {
+pub struct RemoveSecretRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
 }
@@ -2539,7 +2539,7 @@ pub struct NewVersion {
     pub expires: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RotateValuesRequest {
+pub struct RotateSecretsRequest {
     #[prost(message, repeated, tag = "1")]
     pub versions: ::prost::alloc::vec::Vec<NewVersion>,
     /// Leaves the new versions `pending` instead of activating them.
@@ -2563,7 +2563,7 @@ pub struct RotateValuesRequest {
     pub merge: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RotateValuesResponse {
+pub struct RotateSecretsResponse {
     /// The new version numbers in request order, with 0 for unchanged values.
     #[prost(uint32, repeated, tag = "1")]
     pub numbers: ::prost::alloc::vec::Vec<u32>,
@@ -2592,7 +2592,7 @@ pub struct Expiry {
     pub warn_secs: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ActivateValue {
+pub struct ActivateSecret {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
     /// A number or a label; empty for `pending`.
@@ -2600,20 +2600,20 @@ pub struct ActivateValue {
     pub version: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ActivateValuesRequest {
+pub struct ActivateSecretsRequest {
     #[prost(message, repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<ActivateValue>,
+    pub values: ::prost::alloc::vec::Vec<ActivateSecret>,
     /// If not 0, this many tasks of each service try the versions first. They must be pending.
     #[prost(uint32, tag = "310")]
     pub canary: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RollbackValuesRequest {
+pub struct RollbackSecretsRequest {
     #[prost(string, repeated, tag = "1")]
     pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RollbackValuesResponse {
+pub struct RollbackSecretsResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// In request order.
@@ -2641,7 +2641,7 @@ pub struct DestroyVersionRequest {
     pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct UpdateValueRequest {
+pub struct UpdateSecretRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
     /// The version index that the caller last saw, or 0 to skip the check.
@@ -4226,36 +4226,36 @@ pub mod secrets_client {
         /// Creates one or more secrets atomically.
         pub async fn create(
             &mut self,
-            request: impl tonic::IntoRequest<super::CreateValuesRequest>,
-        ) -> Reply<super::CreateValuesResponse> {
+            request: impl tonic::IntoRequest<super::CreateSecretsRequest>,
+        ) -> Reply<super::CreateSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Create");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn list(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListValuesRequest>,
-        ) -> Reply<super::ListValuesResponse> {
+            request: impl tonic::IntoRequest<super::ListSecretsRequest>,
+        ) -> Reply<super::ListSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/List");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn inspect(
             &mut self,
-            request: impl tonic::IntoRequest<super::InspectValueRequest>,
-        ) -> Reply<super::InspectValueResponse> {
+            request: impl tonic::IntoRequest<super::InspectSecretRequest>,
+        ) -> Reply<super::InspectSecretResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Inspect");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         /// Frees a secret's name. The secret can be undeleted until the retention period ends.
         pub async fn remove(
             &mut self,
-            request: impl tonic::IntoRequest<super::RemoveValueRequest>,
+            request: impl tonic::IntoRequest<super::RemoveSecretRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Remove");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn list_deleted(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListValuesRequest>,
+            request: impl tonic::IntoRequest<super::ListSecretsRequest>,
         ) -> Reply<super::ListDeletedResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/ListDeleted");
             client::unary(&mut self.0, path, request.into_request()).await
@@ -4271,7 +4271,7 @@ pub mod secrets_client {
         /// Destroys the secret with this name or full ID or, if there is none, the deleted ones.
         pub async fn purge(
             &mut self,
-            request: impl tonic::IntoRequest<super::RemoveValueRequest>,
+            request: impl tonic::IntoRequest<super::RemoveSecretRequest>,
         ) -> Reply<super::PurgeSecretResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Purge");
             client::unary(&mut self.0, path, request.into_request()).await
@@ -4334,22 +4334,22 @@ pub mod secrets_client {
         /// or none.
         pub async fn rotate(
             &mut self,
-            request: impl tonic::IntoRequest<super::RotateValuesRequest>,
-        ) -> Reply<super::RotateValuesResponse> {
+            request: impl tonic::IntoRequest<super::RotateSecretsRequest>,
+        ) -> Reply<super::RotateSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Rotate");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn activate(
             &mut self,
-            request: impl tonic::IntoRequest<super::ActivateValuesRequest>,
+            request: impl tonic::IntoRequest<super::ActivateSecretsRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Activate");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn rollback(
             &mut self,
-            request: impl tonic::IntoRequest<super::RollbackValuesRequest>,
-        ) -> Reply<super::RollbackValuesResponse> {
+            request: impl tonic::IntoRequest<super::RollbackSecretsRequest>,
+        ) -> Reply<super::RollbackSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Rollback");
             client::unary(&mut self.0, path, request.into_request()).await
         }
@@ -4362,7 +4362,7 @@ pub mod secrets_client {
         }
         pub async fn update(
             &mut self,
-            request: impl tonic::IntoRequest<super::UpdateValueRequest>,
+            request: impl tonic::IntoRequest<super::UpdateSecretRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Secrets/Update");
             client::unary(&mut self.0, path, request.into_request()).await
@@ -4385,24 +4385,24 @@ pub mod secrets_server {
         /// Creates one or more secrets atomically.
         fn create(
             &self,
-            request: tonic::Request<super::CreateValuesRequest>,
-        ) -> impl Future<Output = Reply<super::CreateValuesResponse>> + Send;
+            request: tonic::Request<super::CreateSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::CreateSecretsResponse>> + Send;
         fn list(
             &self,
-            request: tonic::Request<super::ListValuesRequest>,
-        ) -> impl Future<Output = Reply<super::ListValuesResponse>> + Send;
+            request: tonic::Request<super::ListSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::ListSecretsResponse>> + Send;
         fn inspect(
             &self,
-            request: tonic::Request<super::InspectValueRequest>,
-        ) -> impl Future<Output = Reply<super::InspectValueResponse>> + Send;
+            request: tonic::Request<super::InspectSecretRequest>,
+        ) -> impl Future<Output = Reply<super::InspectSecretResponse>> + Send;
         /// Frees a secret's name. The secret can be undeleted until the retention period ends.
         fn remove(
             &self,
-            request: tonic::Request<super::RemoveValueRequest>,
+            request: tonic::Request<super::RemoveSecretRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn list_deleted(
             &self,
-            request: tonic::Request<super::ListValuesRequest>,
+            request: tonic::Request<super::ListSecretsRequest>,
         ) -> impl Future<Output = Reply<super::ListDeletedResponse>> + Send;
         /// Restores deleted secrets atomically. Fails if one of their names is in use.
         fn undelete(
@@ -4412,7 +4412,7 @@ pub mod secrets_server {
         /// Destroys the secret with this name or full ID or, if there is none, the deleted ones.
         fn purge(
             &self,
-            request: tonic::Request<super::RemoveValueRequest>,
+            request: tonic::Request<super::RemoveSecretRequest>,
         ) -> impl Future<Output = Reply<super::PurgeSecretResponse>> + Send;
         /// Checks a rename or copy, and reports whose access it would change.
         fn plan_transfer(
@@ -4451,23 +4451,23 @@ pub mod secrets_server {
         /// or none.
         fn rotate(
             &self,
-            request: tonic::Request<super::RotateValuesRequest>,
-        ) -> impl Future<Output = Reply<super::RotateValuesResponse>> + Send;
+            request: tonic::Request<super::RotateSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::RotateSecretsResponse>> + Send;
         fn activate(
             &self,
-            request: tonic::Request<super::ActivateValuesRequest>,
+            request: tonic::Request<super::ActivateSecretsRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn rollback(
             &self,
-            request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> impl Future<Output = Reply<super::RollbackValuesResponse>> + Send;
+            request: tonic::Request<super::RollbackSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::RollbackSecretsResponse>> + Send;
         fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn update(
             &self,
-            request: tonic::Request<super::UpdateValueRequest>,
+            request: tonic::Request<super::UpdateSecretRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
     }
     pub type SecretsServer<T> = Server<T, SecretsRoutes>;
@@ -4604,50 +4604,50 @@ pub mod configs_client {
         }
         pub async fn create(
             &mut self,
-            request: impl tonic::IntoRequest<super::CreateValuesRequest>,
-        ) -> Reply<super::CreateValuesResponse> {
+            request: impl tonic::IntoRequest<super::CreateSecretsRequest>,
+        ) -> Reply<super::CreateSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Create");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn list(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListValuesRequest>,
-        ) -> Reply<super::ListValuesResponse> {
+            request: impl tonic::IntoRequest<super::ListSecretsRequest>,
+        ) -> Reply<super::ListSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/List");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn inspect(
             &mut self,
-            request: impl tonic::IntoRequest<super::InspectValueRequest>,
-        ) -> Reply<super::InspectValueResponse> {
+            request: impl tonic::IntoRequest<super::InspectSecretRequest>,
+        ) -> Reply<super::InspectSecretResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Inspect");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn remove(
             &mut self,
-            request: impl tonic::IntoRequest<super::RemoveValueRequest>,
+            request: impl tonic::IntoRequest<super::RemoveSecretRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Remove");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn rotate(
             &mut self,
-            request: impl tonic::IntoRequest<super::RotateValuesRequest>,
-        ) -> Reply<super::RotateValuesResponse> {
+            request: impl tonic::IntoRequest<super::RotateSecretsRequest>,
+        ) -> Reply<super::RotateSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Rotate");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn activate(
             &mut self,
-            request: impl tonic::IntoRequest<super::ActivateValuesRequest>,
+            request: impl tonic::IntoRequest<super::ActivateSecretsRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Activate");
             client::unary(&mut self.0, path, request.into_request()).await
         }
         pub async fn rollback(
             &mut self,
-            request: impl tonic::IntoRequest<super::RollbackValuesRequest>,
-        ) -> Reply<super::RollbackValuesResponse> {
+            request: impl tonic::IntoRequest<super::RollbackSecretsRequest>,
+        ) -> Reply<super::RollbackSecretsResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Rollback");
             client::unary(&mut self.0, path, request.into_request()).await
         }
@@ -4660,7 +4660,7 @@ pub mod configs_client {
         }
         pub async fn update(
             &mut self,
-            request: impl tonic::IntoRequest<super::UpdateValueRequest>,
+            request: impl tonic::IntoRequest<super::UpdateSecretRequest>,
         ) -> Reply<super::ChangeResponse> {
             let path = PathAndQuery::from_static("/coffer.v1.Configs/Update");
             client::unary(&mut self.0, path, request.into_request()).await
@@ -4676,39 +4676,39 @@ pub mod configs_server {
     pub trait Configs: Send + Sync + 'static {
         fn create(
             &self,
-            request: tonic::Request<super::CreateValuesRequest>,
-        ) -> impl Future<Output = Reply<super::CreateValuesResponse>> + Send;
+            request: tonic::Request<super::CreateSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::CreateSecretsResponse>> + Send;
         fn list(
             &self,
-            request: tonic::Request<super::ListValuesRequest>,
-        ) -> impl Future<Output = Reply<super::ListValuesResponse>> + Send;
+            request: tonic::Request<super::ListSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::ListSecretsResponse>> + Send;
         fn inspect(
             &self,
-            request: tonic::Request<super::InspectValueRequest>,
-        ) -> impl Future<Output = Reply<super::InspectValueResponse>> + Send;
+            request: tonic::Request<super::InspectSecretRequest>,
+        ) -> impl Future<Output = Reply<super::InspectSecretResponse>> + Send;
         fn remove(
             &self,
-            request: tonic::Request<super::RemoveValueRequest>,
+            request: tonic::Request<super::RemoveSecretRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn rotate(
             &self,
-            request: tonic::Request<super::RotateValuesRequest>,
-        ) -> impl Future<Output = Reply<super::RotateValuesResponse>> + Send;
+            request: tonic::Request<super::RotateSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::RotateSecretsResponse>> + Send;
         fn activate(
             &self,
-            request: tonic::Request<super::ActivateValuesRequest>,
+            request: tonic::Request<super::ActivateSecretsRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn rollback(
             &self,
-            request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> impl Future<Output = Reply<super::RollbackValuesResponse>> + Send;
+            request: tonic::Request<super::RollbackSecretsRequest>,
+        ) -> impl Future<Output = Reply<super::RollbackSecretsResponse>> + Send;
         fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
         fn update(
             &self,
-            request: tonic::Request<super::UpdateValueRequest>,
+            request: tonic::Request<super::UpdateSecretRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
     }
     pub type ConfigsServer<T> = Server<T, ConfigsRoutes>;
@@ -9027,14 +9027,14 @@ pub mod rollouts_client {
         }
         pub async fn watch_secret(
             &mut self,
-            request: impl tonic::IntoRequest<super::InspectValueRequest>,
+            request: impl tonic::IntoRequest<super::InspectSecretRequest>,
         ) -> Reply<tonic::Streaming<super::Rollout>> {
             let path = PathAndQuery::from_static("/coffer.v1.Rollouts/WatchSecret");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
         pub async fn watch_config(
             &mut self,
-            request: impl tonic::IntoRequest<super::InspectValueRequest>,
+            request: impl tonic::IntoRequest<super::InspectSecretRequest>,
         ) -> Reply<tonic::Streaming<super::Rollout>> {
             let path = PathAndQuery::from_static("/coffer.v1.Rollouts/WatchConfig");
             client::server_streaming(&mut self.0, path, request.into_request()).await
@@ -9055,7 +9055,7 @@ pub mod rollouts_server {
             + 'static;
         fn watch_secret(
             &self,
-            request: tonic::Request<super::InspectValueRequest>,
+            request: tonic::Request<super::InspectSecretRequest>,
         ) -> impl Future<Output = Reply<Self::WatchSecretStream>> + Send;
         type WatchConfigStream: tonic::codegen::tokio_stream::Stream<
                 Item = Result<super::Rollout, tonic::Status>,
@@ -9064,7 +9064,7 @@ pub mod rollouts_server {
             + 'static;
         fn watch_config(
             &self,
-            request: tonic::Request<super::InspectValueRequest>,
+            request: tonic::Request<super::InspectSecretRequest>,
         ) -> impl Future<Output = Reply<Self::WatchConfigStream>> + Send;
     }
     pub type RolloutsServer<T> = Server<T, RolloutsRoutes>;

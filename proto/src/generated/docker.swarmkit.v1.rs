@@ -1097,7 +1097,7 @@ pub struct AssignedValue {
     #[prost(message, optional, tag = "2")]
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
-    pub spec: ::core::option::Option<ValueSpec>,
+    pub spec: ::core::option::Option<SecretSpec>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Meta {
@@ -1105,7 +1105,7 @@ pub struct Meta {
     pub created_at: ::core::option::Option<Period>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ValueSpec {
+pub struct SecretSpec {
     #[prost(bytes = "vec", tag = "2")]
     pub data: ::prost::alloc::vec::Vec<u8>,
     #[prost(message, optional, tag = "3")]

@@ -22,7 +22,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::v1::access_client::AccessClient;
 use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::{
-    self, GrantRequest, ListValuesRequest, RevokeRequest, UpdateIdentityRequest,
+    self, GrantRequest, ListSecretsRequest, RevokeRequest, UpdateIdentityRequest,
 };
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -188,7 +188,7 @@ async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
         (SecretsClient::new(daemon.connect_as(FIRST_UID).await?), Latencies::default());
     for _ in 0..1_000 {
         let start = Instant::now();
-        let listed = client.list(ListValuesRequest::default()).await?.into_inner().values;
+        let listed = client.list(ListSecretsRequest::default()).await?.into_inner().values;
         latencies.push(start.elapsed());
         assert!(
             listed.len() == 100

@@ -18,8 +18,8 @@ use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::swarm_client::SwarmClient;
 use coffer_proto::v1::{
-    CreateServiceRequest, CreateValuesRequest, InspectSwarmRequest, JoinTokensRequest, NewValue,
-    NewVersion, RotateValuesRequest, ValueSpec,
+    CreateSecretsRequest, CreateServiceRequest, InspectSwarmRequest, JoinTokensRequest, NewValue,
+    NewVersion, RotateSecretsRequest, SecretSpec,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
@@ -191,9 +191,9 @@ impl<'a> Bench<'a> {
         let mut client = SecretsClient::new(wire.clone());
         let mut grants = Vec::new();
         for (name, value) in secrets {
-            let spec = Some(ValueSpec { name: (*name).to_owned(), ..ValueSpec::default() });
+            let spec = Some(SecretSpec { name: (*name).to_owned(), ..SecretSpec::default() });
             let value = NewValue { spec, value: value.clone(), ..NewValue::default() };
-            let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+            let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
             let secret = client.create(request).await?.into_inner().ids.remove(0);
             let version = "current".to_owned();
             grants.push(Grant {
@@ -353,7 +353,7 @@ impl<'a> Bench<'a> {
                 value: number.to_string().into_bytes(),
                 ..NewVersion::default()
             };
-            let request = RotateValuesRequest { versions: vec![version], ..Default::default() };
+            let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
             client.rotate(request).await?;
             latencies.push(start.elapsed());
             sent.push((number, at));

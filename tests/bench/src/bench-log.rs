@@ -12,7 +12,7 @@ use bench::figures::{Latencies, Table, median};
 use bench::machine::Meter;
 use clap::Parser;
 use coffer_os::entropy;
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::RealFolder;
 use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission};
 use serde_json::json;

@@ -12,7 +12,7 @@ use bench::figures::{Latencies, Table};
 use bench::machine::Meter;
 use bench::wire::Wire;
 use clap::Parser;
-use coffer_proto::v1::ListValuesRequest;
+use coffer_proto::v1::ListSecretsRequest;
 use coffer_proto::v1::secrets_client::SecretsClient;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -142,7 +142,7 @@ async fn fill(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), 
 
 /// Requests the first page, and returns whether it is full.
 async fn list(client: &mut SecretsClient<Wire>) -> Result<bool, tonic::Status> {
-    let request = ListValuesRequest { limit: 100, ..ListValuesRequest::default() };
+    let request = ListSecretsRequest { limit: 100, ..ListSecretsRequest::default() };
     Ok(client.list(request).await?.into_inner().values.len() == 100)
 }
 

@@ -28,7 +28,7 @@ use coffer_pki::workload::{self, Csr, DnsPattern, LeafPlan, Name, Serial, Signer
 use coffer_proto::swarmkit::{
     GetRootCaCertificateRequest, IssueNodeCertificateRequest, NodeCertificateStatusRequest,
 };
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::log::{self, LogKey, Options};
 use coffer_storage::node::Membership;

@@ -41,7 +41,7 @@ fn every_alert_has_a_row() {
 /// the number of findings and rows.
 #[test]
 fn every_doctor_finding_has_a_row() {
-    let source = read("ctl/src/commands/doctor/judge.rs");
+    let source = read("ctl/src/commands/doctor/findings.rs");
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     for (call, is_bad) in [("Finding::bad(", true), ("Finding::poor(", false)] {
         let rows = FINDINGS.iter().filter(|row| row.is_bad == is_bad).count();

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
 use coffer_core::keys::unlock::UnlockKey;
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, wait_until};
 
@@ -53,7 +53,7 @@ fn unlock(node: &Node, key: &str) {
 }
 
 fn disk_key_file(node: &Node) -> Vec<u8> {
-    fs::read(node.state_dir().join("cluster").join(diskkey::NAME)).expect("there is a cluster")
+    fs::read(node.state_dir().join("cluster").join(disk_key::NAME)).expect("there is a cluster")
 }
 
 /// Returns the version of the unlock key that protects a node's disk.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{form, leader, nodes, status, voters};
 use coffer_tests::messages::{
-    CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
+    CreateSecretsRequest, NewValue, NewVersion, RotateSecretsRequest, SecretSpec,
 };
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, Wire, wait_until};
@@ -39,9 +39,9 @@ fn name(writer: usize) -> String {
 }
 
 fn create(node: &Node, class: &str, writer: usize) {
-    let spec = Some(ValueSpec { name: name(writer) });
+    let spec = Some(SecretSpec { name: name(writer) });
     let value = NewValue { spec, value: vec![b'v'; 1_024], version_limit: 2 };
-    let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+    let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
     let path = format!("/coffer.v1.{class}/Create");
     Wire::of(node).call(&path, request.encode_to_vec()).expect("the object is created");
 }
@@ -49,7 +49,7 @@ fn create(node: &Node, class: &str, writer: usize) {
 fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &AtomicU64) {
     let (wire, path) = (Wire::lazy(node), format!("/coffer.v1.{class}/Rotate"));
     let version = NewVersion { reference: name(writer), value: vec![b'v'; 1_024], expected: 0 };
-    let request = RotateValuesRequest {
+    let request = RotateSecretsRequest {
         versions: vec![version],
         keep_pending: false,
         label: String::new(),

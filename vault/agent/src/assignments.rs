@@ -122,7 +122,7 @@ fn value_from(
         return Ok((key, None));
     }
     // The message's own buffer is wiped when it is freed.
-    let swarmkit::ValueSpec { data, templating } = value.spec.unwrap_or_default();
+    let swarmkit::SecretSpec { data, templating } = value.spec.unwrap_or_default();
     let is_template = templating.is_some();
     let content = Guarded::filled(data.len(), |bytes| bytes.copy_from_slice(&data));
     let content = content.map_err(|error| Status::resource_exhausted(error.to_string()))?;

@@ -30,7 +30,7 @@ use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::{Credentials, leaf};
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_storage::folder::{Folder, replace, replace_and_wipe};
 use coffer_storage::home::{self, Home};
 use coffer_storage::node::{self, Membership};
@@ -126,7 +126,7 @@ impl WorkerFiles {
     pub fn write(&self) -> io::Result<()> {
         let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
-        replace(folder, diskkey::NAME, &file)?;
+        replace(folder, disk_key::NAME, &file)?;
         let own = identity::to_file(&self.credentials, key, entropy::random());
         replace(folder, identity::NAME, &own)?;
         replace(folder, node::NAME, &self.membership.to_file(key, entropy::random()))?;
@@ -147,7 +147,7 @@ impl WorkerFiles {
                 open => open.into(),
             })
         };
-        let disk_key = DiskKey::parse(&read(diskkey::NAME)?)?;
+        let disk_key = DiskKey::parse(&read(disk_key::NAME)?)?;
         let membership = Membership::parse(disk_key.expose(), &read(node::NAME)?)?;
         let credentials = identity::parse(disk_key.expose(), &read(identity::NAME)?)?;
         let known = read(known_file::NAME)?;

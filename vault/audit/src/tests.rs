@@ -13,7 +13,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::state::command::Actor;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::RealFolder;
 use coffer_testkit::TestFolder;
 

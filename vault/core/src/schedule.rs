@@ -6,11 +6,11 @@
 mod history;
 mod job;
 mod placement;
+mod problems;
 mod rejected;
 mod resources;
 mod restart;
 mod rollout;
-mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use crate::time::Timestamp;
 pub use job::JobProgress;
 use placement::{Load, NodeEligibility, choose, eligibility, grace_deadline};
 pub use placement::{runs_tasks, wanted_tasks};
+pub use problems::{ServiceTroubles, troubles};
 use rejected::{RejectingNodes, RejectionStreak};
 use resources::Reservations;
 use rollout::{ReplacementReasons, Rollout};
-pub use trouble::{ServiceTroubles, troubles};
 
 /// The task changes to make now, and when to run the scheduler again if nothing else triggers it.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 //! labels that select the version that tasks read.
 
 pub mod canary;
+pub mod canary_timers;
 pub mod class;
 pub mod driver;
 pub mod expiry;
 pub mod fields;
 pub mod lifecycle;
 pub mod password;
-pub mod rollout;
 pub mod rotation;
 pub mod trash;
 

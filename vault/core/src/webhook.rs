@@ -5,10 +5,10 @@
 //! can be written, for example when the disk is full. See `tracker`.
 
 mod endpoint;
+mod fair_queue;
 mod message;
 mod outbox;
 mod tracker;
-mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 

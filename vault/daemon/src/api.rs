@@ -9,6 +9,7 @@ mod authorize_node;
 mod blocking;
 mod close_signal;
 pub(crate) mod cluster;
+mod compat;
 mod connection_revocation;
 mod connection_slots;
 pub(crate) mod convert;
@@ -27,8 +28,7 @@ mod quota;
 mod read_consistency;
 pub(crate) mod remote;
 mod request_error;
-mod strangers;
-mod vault;
+mod unauthenticated;
 mod watch;
 
 use std::future::pending;
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let [(owner, of_owner), (grpc, callers), (logins, strangers)] =
         [(); 3].map(|()| listener::incoming());
-    let (is_rootless, vault) = (daemon.is_rootless(), vault::VaultServer::new(&daemon));
+    let (is_rootless, vault) = (daemon.is_rootless(), compat::CompatServer::new(&daemon));
     let docker = Arc::new(docker(Arc::clone(&daemon), Arc::clone(&vault)));
     let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
@@ -116,7 +116,7 @@ async fn serve_grpc(
 /// root access.
 fn docker(
     daemon: Arc<Daemon>,
-    vault: Arc<vault::VaultServer>,
+    vault: Arc<compat::CompatServer>,
 ) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
     let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());

@@ -56,7 +56,7 @@ use coffer_manager::{
 };
 use coffer_os::address::AddressError;
 use coffer_os::completion::Completions;
-use coffer_os::pace::Paces;
+use coffer_os::cpu_share::Paces;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::side_runtime::{NICE, SideRuntime};
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
@@ -64,7 +64,7 @@ use coffer_raft::View;
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, NetworkPool, monitor_engine};
-use coffer_storage::diskkey::DiskKeyError;
+use coffer_storage::disk_key::DiskKeyError;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;

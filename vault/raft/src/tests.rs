@@ -22,7 +22,7 @@ use coffer_core::state::command::{
 };
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::{Folder, RealFolder};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;

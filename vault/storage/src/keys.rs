@@ -11,7 +11,7 @@ use coffer_os::entropy;
 use parking_lot::{Mutex, RwLock};
 use zeroize::Zeroizing;
 
-use super::diskkey::DiskKey;
+use super::disk_key::DiskKey;
 use super::folder::{Folder, replace, replace_and_wipe};
 use super::keyring::{self, Keyring};
 use crate::keyring::ExportedKeys;

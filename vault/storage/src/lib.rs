@@ -1,7 +1,7 @@
 //! The files in a manager's state directory: keys, the log and snapshots.
 //! `docs/reference/formats.md` specifies their formats.
 
-pub mod diskkey;
+pub mod disk_key;
 pub mod folder;
 pub mod home;
 pub mod identity;

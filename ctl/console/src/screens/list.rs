@@ -55,10 +55,10 @@ impl Selection {
         !self.q.trim().is_empty() || !self.expires.is_empty()
     }
 
-    fn request(&self) -> v1::ListValuesRequest {
+    fn request(&self) -> v1::ListSecretsRequest {
         let pairs = [("search", self.q.trim()), ("expires", self.expires.as_str())];
         let filters = pairs.into_iter().filter(|(_, value)| !value.is_empty());
-        v1::ListValuesRequest {
+        v1::ListSecretsRequest {
             limit: PAGE_ROWS,
             after: self.after.clone(),
             filters: filters
@@ -146,13 +146,13 @@ async fn configs(
 fn render(
     (section, kind, heading): (Section, &'static str, &str),
     selection: Selection,
-    response: Result<v1::ListValuesResponse, ConsoleError>,
+    response: Result<v1::ListSecretsResponse, ConsoleError>,
     now: i64,
 ) -> Result<Page, ConsoleError> {
     let (listed, error) = match response {
         // Keep the form, so that the search can be corrected.
         Err(error) if error.status == StatusCode::BAD_REQUEST => {
-            (v1::ListValuesResponse::default(), Some(error))
+            (v1::ListSecretsResponse::default(), Some(error))
         }
         response => (response?, None),
     };
@@ -167,7 +167,7 @@ fn render(
     let ancestors = prefix.match_indices('/').filter_map(|(at, _)| prefix.get(..=at));
     let mut crumbs: Vec<_> = std::iter::once("").chain(ancestors).map(folder_link).collect();
     let row = |value: &v1::Value| {
-        let v1::ValueSpec { name, labels, .. } = value.spec();
+        let v1::SecretSpec { name, labels, .. } = value.spec();
         let text = name.strip_prefix(&prefix).unwrap_or(name).to_owned();
         Row {
             link: Link { text, href: url(kind, &[("name", name)]) },

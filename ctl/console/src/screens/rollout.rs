@@ -44,7 +44,7 @@ async fn open(
     name: &str,
 ) -> Result<Response<Streaming<v1::Rollout>>, Status> {
     let mut client = RolloutsClient::new(channel);
-    let request = v1::InspectValueRequest { reference: name.to_owned() };
+    let request = v1::InspectSecretRequest { reference: name.to_owned() };
     if is_config { client.watch_config(request).await } else { client.watch_secret(request).await }
 }
 

@@ -8,7 +8,7 @@ use coffer_pki::jwt::KeySet;
 
 use crate::args::trust::{AddIssuerArgs, IssuerCommand};
 use crate::client::{Client, Issuer, Labels, ListedIssuer};
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
@@ -39,7 +39,7 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
         }
         IssuerCommand::Rm { force, names } => {
             let client = Client::connect(host).await?;
-            each::print_done(&names, async |name| client.remove_issuer(name, force).await).await
+            for_each::print_done(&names, async |name| client.remove_issuer(name, force).await).await
         }
     }
 }

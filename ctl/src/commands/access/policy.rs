@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{AccessError, count, effects};
 use crate::args::{JsonArgs, PolicyCommand};
 use crate::client::{Client, FactChange, PolicyPlan};
-use crate::commands::versioned::confirm;
+use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::lines::LineFormat;

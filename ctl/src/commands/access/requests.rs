@@ -10,7 +10,7 @@ use coffer_core::time::lifetime;
 use super::{AccessError, display};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};
 use crate::client::{AccessRequest, Client, Labels};
-use crate::commands::versioned::confirm;
+use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 use super::{plain_row, relative, timestamp};
 use crate::args::cert::{AcmeCommand, CreateAcmeKeyArgs};
 use crate::client::Client;
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
@@ -46,7 +46,7 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
             Listing { columns: COLUMNS, rows }.print(&format)
         }
         AcmeCommand::Rm { ids } => {
-            each::print_done(&ids, async |id| client.remove_acme_key(id).await).await
+            for_each::print_done(&ids, async |id| client.remove_acme_key(id).await).await
         }
     }
 }

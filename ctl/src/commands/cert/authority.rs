@@ -15,7 +15,7 @@ use super::{read_public, relative, timestamp};
 use crate::args::cert::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs};
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::ca::print_pem;
-use crate::commands::versioned::confirm;
+use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::page::{Page, Tone};

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::plain_row;
 use crate::args::cert::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
 use crate::client::Client;
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
@@ -89,7 +89,7 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
             inspect(&client, format.as_deref(), &names).await
         }
         ProfileCommand::Rm { names } => {
-            each::print_done(&names, async |name| client.remove_cert_profile(name).await).await
+            for_each::print_done(&names, async |name| client.remove_cert_profile(name).await).await
         }
     }
 }

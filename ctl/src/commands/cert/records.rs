@@ -8,8 +8,8 @@ use serde::Serialize;
 use super::{plain_row, relative, timestamp};
 use crate::args::{FilterArgs, ListArgs};
 use crate::client::Client;
-use crate::commands::each;
-use crate::commands::versioned::confirm;
+use crate::commands::for_each;
+use crate::commands::secret::confirm;
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
@@ -91,7 +91,7 @@ pub(super) async fn inspect(
     let format = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (certs, errors) =
-        each::find(serials, async |serial| client.inspect_cert(serial).await).await;
+        for_each::find(serials, async |serial| client.inspect_cert(serial).await).await;
     let objects = certs.into_iter().map(CertDetails::from).map(serde_json::to_value);
     out::text(format.render(objects.collect::<Result<_, _>>()?)?)?;
     exit::all(errors)
@@ -112,8 +112,10 @@ pub(super) async fn revoke(
         }
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
-    each::print_done(serials, async |serial| client.revoke_cert(serial, reason, is_unlisted).await)
-        .await
+    for_each::print_done(serials, async |serial| {
+        client.revoke_cert(serial, reason, is_unlisted).await
+    })
+    .await
 }
 
 /// Returns a filter's value. An empty one is an error, because the daemon would list everything,

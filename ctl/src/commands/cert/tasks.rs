@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::limits::POLL_EVERY;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::progress::ProgressLine;
-use crate::{natural, out};
+use crate::{natural_order, out};
 
 const COLUMNS: &[Column] = &[
     shown("Serial", "SERIAL").abbreviated(),
@@ -50,7 +50,7 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
         ));
     }
     certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
-    certs.sort_by(|a, b| natural::compare(&a.task, &b.task));
+    certs.sort_by(|a, b| natural_order::compare(&a.task, &b.task));
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
 }
 

@@ -10,11 +10,11 @@ use coffer_core::service::{Grant, RawFileOptions, ServiceSpec, TaskSpec};
 use coffer_proto::v1::{LogsChunk, Task};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{SwarmSettingsArgs, cert_grant};
+use crate::args::{ClusterSettingsArgs, cert_grant};
 use crate::client::{CallError, Client, CreateOptions, Rotation, TaskExt as _};
 use crate::commands::dev::DevError;
 use crate::commands::logs::LogStyle;
-use crate::commands::versioned::rotate;
+use crate::commands::secret::rotate;
 use crate::exit::Failure;
 use crate::limits::POLL_EVERY;
 use crate::plaintext::Plaintext;
@@ -72,7 +72,8 @@ const RELOAD: Milestone = Milestone {
 /// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     step("1. Create a cluster with this node as its first manager.", "coffer swarm init")?;
-    let (made, _) = client.init(String::new(), false, false, &SwarmSettingsArgs::default()).await?;
+    let (made, _) =
+        client.init(String::new(), false, false, &ClusterSettingsArgs::default()).await?;
     print_output(&format!("Swarm initialized: current node ({}) is now a manager.", made.node_id))?;
 
     let secret_id = create_secret(client).await?;

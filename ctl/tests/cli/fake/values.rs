@@ -13,7 +13,7 @@ use super::{CREATED_AT, FakeService, FakeState, RpcResult, answer};
 #[derive(Clone, Default)]
 pub(crate) struct StoredValue {
     pub(crate) id: String,
-    pub(crate) spec: v1::ValueSpec,
+    pub(crate) spec: v1::SecretSpec,
     pub(crate) version_index: u64,
     pub(crate) version_limit: u32,
     pub(crate) values: BTreeMap<u32, Vec<u8>>,
@@ -138,8 +138,8 @@ impl FakeService {
     fn create_secrets(
         &self,
         class: Class,
-        request: v1::CreateValuesRequest,
-    ) -> RpcResult<v1::CreateValuesResponse> {
+        request: v1::CreateSecretsRequest,
+    ) -> RpcResult<v1::CreateSecretsResponse> {
         let mut state = self.state();
         let objects = class.objects(&mut state);
         let mut after = objects.clone();
@@ -163,15 +163,15 @@ impl FakeService {
             ids.push(id);
         }
         *objects = after;
-        answer(v1::CreateValuesResponse { ids, index: 11 })
+        answer(v1::CreateSecretsResponse { ids, index: 11 })
     }
 
     /// Returns one object per page, to exercise pagination.
     fn list_secrets(
         &self,
         class: Class,
-        request: v1::ListValuesRequest,
-    ) -> RpcResult<v1::ListValuesResponse> {
+        request: v1::ListSecretsRequest,
+    ) -> RpcResult<v1::ListSecretsResponse> {
         known(class, &request.filters)?;
         let mut state = self.state();
         let mut rest = class.objects(&mut state).iter().filter(|(name, stored)| {
@@ -180,7 +180,7 @@ impl FakeService {
         let first = rest.next();
         let next = first.filter(|_| rest.next().is_some()).map(|(name, _)| name.clone());
         let values = first.map(|(_, stored)| stored.wire(class, false)).into_iter().collect();
-        answer(v1::ListValuesResponse {
+        answer(v1::ListSecretsResponse {
             values,
             folders: Vec::new(),
             next: next.unwrap_or_default(),
@@ -191,11 +191,11 @@ impl FakeService {
     fn inspect_secret(
         &self,
         class: Class,
-        request: v1::InspectValueRequest,
-    ) -> RpcResult<v1::InspectValueResponse> {
+        request: v1::InspectSecretRequest,
+    ) -> RpcResult<v1::InspectSecretResponse> {
         let mut state = self.state();
         let found = class.find(&mut state, &request.reference)?.wire(class, true);
-        answer(v1::InspectValueResponse { value: Some(found), index: 11 })
+        answer(v1::InspectSecretResponse { value: Some(found), index: 11 })
     }
 
     /// Returns at most two values per response, to exercise batching.
@@ -225,7 +225,7 @@ impl FakeService {
     fn remove_secret(
         &self,
         class: Class,
-        request: v1::RemoveValueRequest,
+        request: v1::RemoveSecretRequest,
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let name = class.find(&mut state, &request.reference)?.spec.name.clone();
@@ -236,8 +236,8 @@ impl FakeService {
     fn rotate_secrets(
         &self,
         class: Class,
-        request: v1::RotateValuesRequest,
-    ) -> RpcResult<v1::RotateValuesResponse> {
+        request: v1::RotateSecretsRequest,
+    ) -> RpcResult<v1::RotateSecretsResponse> {
         let mut state = self.state();
         for new in &request.versions {
             class.find(&mut state, &new.reference)?.refuse_stale(new.expected)?;
@@ -263,13 +263,13 @@ impl FakeService {
             }
             numbers.push(number);
         }
-        answer(v1::RotateValuesResponse { numbers, index: 12, ..Default::default() })
+        answer(v1::RotateSecretsResponse { numbers, index: 12, ..Default::default() })
     }
 
     fn activate_versions(
         &self,
         class: Class,
-        request: v1::ActivateValuesRequest,
+        request: v1::ActivateSecretsRequest,
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let mut numbers = Vec::new();
@@ -292,8 +292,8 @@ impl FakeService {
     fn rollback_secrets(
         &self,
         class: Class,
-        request: v1::RollbackValuesRequest,
-    ) -> RpcResult<v1::RollbackValuesResponse> {
+        request: v1::RollbackSecretsRequest,
+    ) -> RpcResult<v1::RollbackSecretsResponse> {
         let mut state = self.state();
         let mut steps = Vec::new();
         for reference in &request.references {
@@ -304,7 +304,7 @@ impl FakeService {
             steps.push(v1::RollbackStep { from, to: previous, was_canary: false });
             stored.make_current(previous);
         }
-        answer(v1::RollbackValuesResponse { index: 12, steps })
+        answer(v1::RollbackSecretsResponse { index: 12, steps })
     }
 
     fn destroy_version(
@@ -326,7 +326,7 @@ impl FakeService {
     fn update_secret(
         &self,
         class: Class,
-        request: v1::UpdateValueRequest,
+        request: v1::UpdateSecretRequest,
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let stored = class.find(&mut state, &request.reference)?;
@@ -355,15 +355,15 @@ macro_rules! impl_value_service {
         impl_value_service! {
             $service, $class,
             $($own)*
-            create: CreateValuesRequest => CreateValuesResponse by create_secrets;
-            list: ListValuesRequest => ListValuesResponse by list_secrets;
-            inspect: InspectValueRequest => InspectValueResponse by inspect_secret;
-            remove: RemoveValueRequest => ChangeResponse by remove_secret;
-            rotate: RotateValuesRequest => RotateValuesResponse by rotate_secrets;
-            activate: ActivateValuesRequest => ChangeResponse by activate_versions;
-            rollback: RollbackValuesRequest => RollbackValuesResponse by rollback_secrets;
+            create: CreateSecretsRequest => CreateSecretsResponse by create_secrets;
+            list: ListSecretsRequest => ListSecretsResponse by list_secrets;
+            inspect: InspectSecretRequest => InspectSecretResponse by inspect_secret;
+            remove: RemoveSecretRequest => ChangeResponse by remove_secret;
+            rotate: RotateSecretsRequest => RotateSecretsResponse by rotate_secrets;
+            activate: ActivateSecretsRequest => ChangeResponse by activate_versions;
+            rollback: RollbackSecretsRequest => RollbackSecretsResponse by rollback_secrets;
             destroy: DestroyVersionRequest => ChangeResponse by destroy_version;
-            update: UpdateValueRequest => ChangeResponse by update_secret;
+            update: UpdateSecretRequest => ChangeResponse by update_secret;
         }
     };
 }
@@ -371,9 +371,9 @@ macro_rules! impl_value_service {
 impl_value_service! {
     Secrets, Class::Secret;
     read: ReadValuesRequest => ReadValuesResponse by read_secrets;
-    list_deleted: ListValuesRequest => ListDeletedResponse by not_faked;
+    list_deleted: ListSecretsRequest => ListDeletedResponse by not_faked;
     undelete: UndeleteSecretsRequest => ChangeResponse by not_faked;
-    purge: RemoveValueRequest => PurgeSecretResponse by not_faked;
+    purge: RemoveSecretRequest => PurgeSecretResponse by not_faked;
     schedule: ScheduleSecretRequest => ChangeResponse by not_faked;
     unschedule: ScheduledSecretRequest => ChangeResponse by not_faked;
     start_round: ScheduledSecretRequest => ChangeResponse by not_faked;

@@ -2,7 +2,7 @@
 
 use coffer_proto::v1::configs_client::ConfigsClient;
 use coffer_proto::v1::secrets_client::SecretsClient;
-use coffer_proto::v1::{CreateValuesRequest, InspectValueRequest, NewValue, ValueSpec};
+use coffer_proto::v1::{CreateSecretsRequest, InspectSecretRequest, NewValue, SecretSpec};
 use tonic::Status;
 
 use crate::wire::Wire;
@@ -31,10 +31,10 @@ impl Creator {
         self.next += self.batch;
         let values = (first..self.next).map(|number| {
             let name = format!("{}-{number}", self.prefix);
-            let spec = Some(ValueSpec { name, ..ValueSpec::default() });
+            let spec = Some(SecretSpec { name, ..SecretSpec::default() });
             NewValue { spec, value: vec![0xa5; self.size], ..NewValue::default() }
         });
-        let request = CreateValuesRequest { values: values.collect(), request_id: Vec::new() };
+        let request = CreateSecretsRequest { values: values.collect(), request_id: Vec::new() };
         self.client.create(request).await.map(drop)
     }
 }
@@ -52,14 +52,14 @@ impl Reader {
 
     /// Creates the config to be read.
     pub async fn make(&mut self, size: usize) -> Result<(), Status> {
-        let spec = Some(ValueSpec { name: self.name.clone(), ..ValueSpec::default() });
+        let spec = Some(SecretSpec { name: self.name.clone(), ..SecretSpec::default() });
         let value = NewValue { spec, value: vec![0xa5; size], ..NewValue::default() };
-        let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+        let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         self.client.create(request).await.map(drop)
     }
 
     pub async fn read(&mut self) -> Result<(), Status> {
-        let request = InspectValueRequest { reference: self.name.clone() };
+        let request = InspectSecretRequest { reference: self.name.clone() };
         self.client.inspect(request).await.map(drop)
     }
 }

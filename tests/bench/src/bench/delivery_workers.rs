@@ -50,7 +50,7 @@ pub async fn run_worker(
                     match change.assignment.and_then(|assignment| assignment.item) {
                         // A secret without a spec is being removed, so it has no value to report.
                         Some(Item::Secret(value)) => {
-                            let Some(swarmkit::ValueSpec { data, .. }) = value.spec else { continue };
+                            let Some(swarmkit::SecretSpec { data, .. }) = value.spec else { continue };
                             seen.send((number, (String::from_utf8(data)?.parse()?, at))).ok();
                         }
                         Some(Item::Task(task)) => updates.push(runs(&task)),

@@ -12,7 +12,8 @@ use coffer_proto::spec::{Grant, ServiceSpec};
 use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::{
-    CreateServiceRequest, CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
+    CreateSecretsRequest, CreateServiceRequest, NewValue, NewVersion, RotateSecretsRequest,
+    SecretSpec,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -46,9 +47,9 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
     fs::set_permissions(out.path(), fs::Permissions::from_mode(0o777))?;
     let wire = managers[0].connect().await?;
     let mut secrets = SecretsClient::new(wire.clone());
-    let spec = Some(ValueSpec { name: NAME.to_owned(), ..ValueSpec::default() });
+    let spec = Some(SecretSpec { name: NAME.to_owned(), ..SecretSpec::default() });
     let value = NewValue { spec, value: b"v0\n".to_vec(), ..NewValue::default() };
-    let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+    let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
     let secret = secrets.create(request).await?.into_inner().ids.remove(0);
     let (name, target, version) = (NAME.to_owned(), NAME.to_owned(), "current".to_owned());
     let grant = Grant { secret, name, target, version, mode: 0o444, ..Default::default() };
@@ -77,7 +78,7 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
             value: format!("{value}\n").into_bytes(),
             ..NewVersion::default()
         };
-        let request = RotateValuesRequest { versions: vec![version], ..Default::default() };
+        let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
         secrets.rotate(request).await?;
         until("all tasks have read the new value", || seen(&value) == managers.len()).await?;
         latencies.push(start.elapsed());

@@ -233,8 +233,8 @@ fn responses_hide_what_the_caller_may_not_see() {
             "{call}: {text}"
         );
     }
-    let inspected: v1::InspectValueResponse =
-        ask(&wire, "Secrets/Inspect", v1::InspectValueRequest { reference: "shop-db".into() })
+    let inspected: v1::InspectSecretResponse =
+        ask(&wire, "Secrets/Inspect", v1::InspectSecretRequest { reference: "shop-db".into() })
             .unwrap();
     assert_eq!(inspected.value.unwrap().versions[0].size, 0);
     let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();

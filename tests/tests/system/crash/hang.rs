@@ -12,7 +12,7 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_core::state::command::{Action, Command, KeysAction};
 use coffer_core::time::Timestamp;
 use coffer_raft::{Consensus, ConsensusOptions, ProposeError};
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::LogKey;

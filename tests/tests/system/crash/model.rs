@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::log::{
     self, BATCH_ALIGN, Fault, LogError, LogKey, LogWriter, Options, Position, Record, Recovered,
     Submission, Vote,

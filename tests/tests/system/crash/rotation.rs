@@ -17,7 +17,7 @@ use coffer_manager::{
 };
 use coffer_os::disk_space::Space;
 use coffer_raft::View;
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_storage::folder::Folder;
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
@@ -42,7 +42,7 @@ pub(crate) struct Running {
 impl Running {
     pub(crate) async fn on(disk: &FaultyDisk, scratch: &Scratch) -> Self {
         let folder: Arc<dyn Folder> = Arc::new(disk.clone());
-        let disk_key = DiskKey::parse(&folder.read(diskkey::NAME).unwrap()).unwrap();
+        let disk_key = DiskKey::parse(&folder.read(disk_key::NAME).unwrap()).unwrap();
         let own = folder.read(node::NAME).unwrap();
         let own = Membership::parse(disk_key.expose(), &own).unwrap();
         let ring = folder.read(keyring::NAME).unwrap();

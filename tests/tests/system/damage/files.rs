@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use coffer_storage::log::BATCH_ALIGN;
-use coffer_storage::{diskkey, keyring, node};
+use coffer_storage::{disk_key, keyring, node};
 use coffer_tests::{Daemon, Node};
 
 use crate::damage::{assert_names, cluster, stopped_cluster};
@@ -15,8 +15,8 @@ fn damaged_file_prevents_startup_and_is_reported() {
     let node = stopped_cluster();
     let first = "log/0000000000000001.seg";
     for (name, at) in [
-        (diskkey::NAME, 40),
-        (diskkey::NAME, 0),
+        (disk_key::NAME, 40),
+        (disk_key::NAME, 0),
         (node::NAME, 8),
         (node::NAME, 50),
         (keyring::NAME, 60),
@@ -63,7 +63,7 @@ fn torn_last_batch_is_truncated_and_reported() {
 fn missing_file_prevents_startup() {
     let node = stopped_cluster();
     for (name, text) in [
-        (diskkey::NAME, "cannot open disk.key"),
+        (disk_key::NAME, "cannot open disk.key"),
         (node::NAME, "cannot open node"),
         (keyring::NAME, "cannot open keyring"),
         ("log/0000000000000002.seg", "segment 2 is missing"),

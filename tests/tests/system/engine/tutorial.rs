@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coffer_storage::diskkey::{self, DiskKey, DiskKeyError};
+use coffer_storage::disk_key::{self, DiskKey, DiskKeyError};
 use coffer_tests::engine::Engine;
 use coffer_tests::hosts::Hosts;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
@@ -155,7 +155,7 @@ impl Shell<'_> {
 }
 
 fn is_locked(node: &Node) -> bool {
-    let file = fs::read(node.state_dir().join("cluster").join(diskkey::NAME)).unwrap_or_default();
+    let file = fs::read(node.state_dir().join("cluster").join(disk_key::NAME)).unwrap_or_default();
     matches!(DiskKey::parse(&file), Err(DiskKeyError::Locked))
 }
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::messages::{
-    CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
-    NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
+    CreateSecretsRequest, CreateSecretsResponse, InspectSecretRequest, InspectSecretResponse,
+    NewValue, NewVersion, RotateSecretsRequest, RotateSecretsResponse, SecretSpec,
 };
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, Wire};
@@ -89,14 +89,14 @@ impl Client {
 
     /// Creates the config `key` with the initial value zero, which no client writes.
     fn create(&self, key: usize) -> Call {
-        let spec = Some(ValueSpec { name: name(key) });
+        let spec = Some(SecretSpec { name: name(key) });
         let value = NewValue { spec, value: b"0".to_vec(), version_limit: 100 };
-        let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+        let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let path = "/coffer.v1.Configs/Create";
         let start = micros(self.start);
         let made = self.wires[0].call_within(PROGRESS_TIMEOUT, path, request.encode_to_vec());
         let made = made.expect("the manager responds in time").expect("the config is created");
-        let made = CreateValuesResponse::decode(&made[..]).expect("the response decodes");
+        let made = CreateSecretsResponse::decode(&made[..]).expect("the response decodes");
         let answer = Some(CallResult { version: 1, index: made.index });
         let (what, end) = (CallKind::Write { value: 0, answer }, micros(self.start));
         Call { client: self.number, manager: 0, key, start, end, what }
@@ -130,7 +130,7 @@ impl Client {
     ) -> Call {
         let text = value.to_string().into_bytes();
         let version = NewVersion { reference: name(key), value: text, expected: 0 };
-        let request = RotateValuesRequest {
+        let request = RotateSecretsRequest {
             versions: vec![version],
             keep_pending: false,
             label: String::new(),
@@ -140,7 +140,7 @@ impl Client {
         let send = |manager: usize| {
             let (path, bytes) = ("/coffer.v1.Configs/Rotate", request.encode_to_vec());
             let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
-            let answer = RotateValuesResponse::decode(&answer[..]).ok()?;
+            let answer = RotateSecretsResponse::decode(&answer[..]).ok()?;
             Some(CallResult { version: *answer.numbers.first()?, index: answer.index })
         };
         let again = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
@@ -151,12 +151,12 @@ impl Client {
     }
 
     fn read(&self, key: usize, manager: usize) -> Option<Call> {
-        let request = InspectValueRequest { reference: name(key) };
+        let request = InspectSecretRequest { reference: name(key) };
         let (path, bytes) = ("/coffer.v1.Configs/Inspect", request.encode_to_vec());
         let start = micros(self.start);
         let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
         let end = micros(self.start);
-        let answer = InspectValueResponse::decode(&answer[..]).ok()?;
+        let answer = InspectSecretResponse::decode(&answer[..]).ok()?;
         let config = answer.value?;
         let value = std::str::from_utf8(&config.data).ok()?.parse().ok()?;
         let answer = CallResult { version: config.current, index: answer.index };
@@ -166,12 +166,12 @@ impl Client {
 
     /// Reports any disagreement between the managers about a key, once writes have stopped.
     fn differs(&self, key: usize) -> Option<String> {
-        let request = InspectValueRequest { reference: name(key) };
+        let request = InspectSecretRequest { reference: name(key) };
         let path = "/coffer.v1.Configs/Inspect";
         let held = self.wires.iter().map(|wire| {
             self.retry(|| {
                 let answer = wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
-                InspectValueResponse::decode(&answer[..]).ok()?.value
+                InspectSecretResponse::decode(&answer[..]).ok()?.value
             })
         });
         let held: Vec<_> = held.collect();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::RealFolder;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::log::{LogKey, verify};

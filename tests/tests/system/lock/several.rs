@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::rollovers;
 use coffer_tests::proxy::proxy;
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use coffer_core::keys::unlock::UnlockKey;
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_tests::{Daemon, Node, Run};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -68,7 +68,7 @@ impl<'a> Machine<'a> {
 
     /// Returns the contents of the disk key file if autolock protects it.
     pub fn locked_disk_key(&self) -> Option<Vec<u8>> {
-        let file = fs::read(self.node.state_dir().join("cluster").join(diskkey::NAME)).ok()?;
+        let file = fs::read(self.node.state_dir().join("cluster").join(disk_key::NAME)).ok()?;
         DiskKey::lock_version(&file).unwrap().map(|_| file)
     }
 

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coffer_tests::messages::{
-    CreateValuesRequest, InspectValueRequest, InspectValueResponse, NewValue, ValueSpec,
+    CreateSecretsRequest, InspectSecretRequest, InspectSecretResponse, NewValue, SecretSpec,
 };
 use coffer_tests::scratch::random_name;
 use coffer_tests::wire::field;
@@ -43,9 +43,9 @@ impl Writes {
     /// Attempts one write, and records it if it is acknowledged.
     pub fn write(&self, wire: &Wire) {
         let (name, sent) = (random_name(), Instant::now());
-        let spec = Some(ValueSpec { name: name.clone() });
+        let spec = Some(SecretSpec { name: name.clone() });
         let value = NewValue { spec, value: name.clone().into_bytes(), version_limit: 1 };
-        let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+        let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let path = "/coffer.v1.Configs/Create";
         if matches!(wire.call_within(TIMEOUT, path, request.encode_to_vec()), Some(Ok(_))) {
             self.acknowledged.lock().unwrap().push((name, sent));
@@ -97,9 +97,9 @@ impl Writes {
 
 fn read(manager: &Node, name: &str) -> Vec<u8> {
     let wire = Wire::lazy(manager);
-    let request = InspectValueRequest { reference: name.to_owned() }.encode_to_vec();
+    let request = InspectSecretRequest { reference: name.to_owned() }.encode_to_vec();
     wait_for("a manager decrypts a config", || {
         let response = wire.call("/coffer.v1.Configs/Inspect", request.clone()).ok()?;
-        Some(InspectValueResponse::decode(&response[..]).ok()?.value?.data)
+        Some(InspectSecretResponse::decode(&response[..]).ok()?.value?.data)
     })
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{form, id, leader, listed, voters, wait_listed};
 use coffer_tests::peers::{
-    Actor, LogId, OneValue, ProposeRequest, RemoveCommand, Vote, VoteRequest, VoteResponse,
+    Actor, LogId, ProposeRequest, RemoveCommand, SecretId, Vote, VoteRequest, VoteResponse,
 };
 use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use prost::Message;
@@ -33,7 +33,7 @@ fn audit_names_the_manager_that_forwarded_a_call() {
         let (liar, blamed) = ((first + 1) % 3, (first + 2) % 3);
         let impostor = Impostor::of(&nodes[liar]);
         // The config does not exist, but the rejected call is still audited.
-        let remove = Some(OneValue { class: 1, id: "a".repeat(25) });
+        let remove = Some(SecretId { class: 1, id: "a".repeat(25) });
         let actor = Actor { uid: 4_321, pid: 1, call: 33, node: id(&nodes[blamed]) };
         let request =
             ProposeRequest { command: Some(RemoveCommand { actor: Some(actor), remove }) };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coffer_tests::cluster::{form, leader};
 use coffer_tests::messages::{
-    InspectValueRequest, InspectValueResponse, NewVersion, RotateValuesRequest,
+    InspectSecretRequest, InspectSecretResponse, NewVersion, RotateSecretsRequest,
 };
 use coffer_tests::proxy::Proxies;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
@@ -15,11 +15,11 @@ use super::{Planted, Verdict, assert_check_finds};
 /// How long a partitioned manager may take to reject a read.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-fn config(node: &Node, timeout: Duration) -> Option<InspectValueResponse> {
-    let request = InspectValueRequest { reference: "c".to_owned() };
+fn config(node: &Node, timeout: Duration) -> Option<InspectSecretResponse> {
+    let request = InspectSecretRequest { reference: "c".to_owned() };
     let path = "/coffer.v1.Configs/Inspect";
     let answer = Wire::lazy(node).call_within(timeout, path, request.encode_to_vec())?.ok()?;
-    InspectValueResponse::decode(&answer[..]).ok()
+    InspectSecretResponse::decode(&answer[..]).ok()
 }
 
 fn version(node: &Node, timeout: Duration) -> Option<u32> {
@@ -33,7 +33,7 @@ fn proxied_nodes(planted: &Planted) -> [Node; 3] {
 
 fn rotate(node: &Node) {
     let version = NewVersion { reference: "c".to_owned(), value: b"two".to_vec(), expected: 0 };
-    let request = RotateValuesRequest {
+    let request = RotateSecretsRequest {
         versions: vec![version],
         keep_pending: false,
         label: String::new(),

@@ -3,8 +3,8 @@
 use std::fs;
 
 use coffer_tests::messages::{
-    CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
-    Value, ValueSpec,
+    CreateSecretsRequest, CreateSecretsResponse, InspectSecretRequest, InspectSecretResponse,
+    NewValue, SecretSpec, Value,
 };
 use coffer_tests::{Daemon, Node, Wire};
 use prost::Message;
@@ -21,10 +21,10 @@ fn create(node: &Node, name: &str, value: &[u8]) -> bool {
 }
 
 fn inspect(node: &Node, name: &str) -> Result<Value, String> {
-    let request = InspectValueRequest { reference: name.to_owned() };
+    let request = InspectSecretRequest { reference: name.to_owned() };
     let answer = Wire::of(node).call("/coffer.v1.Configs/Inspect", request.encode_to_vec());
     let answer = answer.map_err(|status| status.to_string())?;
-    let answer = InspectValueResponse::decode(&answer[..]).map_err(|error| error.to_string())?;
+    let answer = InspectSecretResponse::decode(&answer[..]).map_err(|error| error.to_string())?;
     answer.value.ok_or_else(|| "no config".to_owned())
 }
 
@@ -38,15 +38,15 @@ fn retried_request_is_applied_once() {
     assert_check_finds("retried_request_is_applied_once", &["retry-applied-twice"], |planted| {
         let node = planted.node();
         let _daemon = node.start_cluster();
-        let spec = Some(ValueSpec { name: "c".to_owned() });
+        let spec = Some(SecretSpec { name: "c".to_owned() });
         let value = NewValue { spec, value: b"one".to_vec(), version_limit: 5 };
-        let request = CreateValuesRequest { values: vec![value], request_id: vec![7; 16] };
+        let request = CreateSecretsRequest { values: vec![value], request_id: vec![7; 16] };
         let wire = Wire::of(&node);
         let send = || wire.call("/coffer.v1.Configs/Create", request.encode_to_vec());
         let first = send().map_err(|status| status.to_string())?;
         // If the request were applied again, it would fail with a name conflict.
         let again = send().map_err(|status| status.message().to_owned())?;
-        let id = |answer: Vec<u8>| CreateValuesResponse::decode(&answer[..]).map(|made| made.ids);
+        let id = |answer: Vec<u8>| CreateSecretsResponse::decode(&answer[..]).map(|made| made.ids);
         if id(first) == id(again) { Ok(()) } else { Err("two configs".to_owned()) }
     });
 }

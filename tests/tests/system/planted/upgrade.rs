@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use coffer_core::feature::Level;
 use coffer_tests::cluster::{form, leader, nodes, status};
-use coffer_tests::messages::{NewVersion, RotateValuesRequest};
+use coffer_tests::messages::{NewVersion, RotateSecretsRequest};
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, Wire, needs, wait_until};
 use prost::Message;
@@ -72,7 +72,7 @@ fn write(places: &[ManagerSlot<'_>], by: usize, is_over: &AtomicBool) -> WriteSt
         let version =
             NewVersion { reference: format!("w{by}"), value: b"next".to_vec(), expected: 0 };
         let request =
-            RotateValuesRequest { versions: vec![version], ..RotateValuesRequest::default() };
+            RotateSecretsRequest { versions: vec![version], ..RotateSecretsRequest::default() };
         let (wire, start) = (Wire::lazy(place.node), Instant::now());
         match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())
         {

@@ -5,7 +5,7 @@ use std::fs;
 
 use coffer_core::limits::REQUESTS_KEPT;
 use coffer_core::state::event::Event;
-use coffer_tests::messages::{NewVersion, RotateValuesRequest};
+use coffer_tests::messages::{NewVersion, RotateSecretsRequest};
 use coffer_tests::scratch::random_name;
 use coffer_tests::{Node, Wire, supervisor, wait_for};
 use prost::Message;
@@ -84,7 +84,7 @@ pub fn fill_response_cache(manager: &Node) {
         let request_id = random_name().into_bytes();
         let (reference, value) = ("filler".to_owned(), request_id.clone());
         let versions = vec![NewVersion { reference, value, expected: 0 }];
-        let request = RotateValuesRequest { versions, request_id, ..Default::default() };
+        let request = RotateSecretsRequest { versions, request_id, ..Default::default() };
         let send = || wire.call("/coffer.v1.Configs/Rotate", request.encode_to_vec()).ok();
         wait_for("a rotation", send);
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use coffer_tests::messages::{
-    CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
+    CreateSecretsRequest, NewValue, NewVersion, RotateSecretsRequest, RotateSecretsResponse,
+    SecretSpec,
 };
 use coffer_tests::{Node, Wire};
 use prost::Message;
@@ -16,12 +17,12 @@ const CONCURRENCY: usize = 5;
 fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
     let one = NewVersion { reference: "db".to_owned(), value: value.to_vec(), expected: 0 };
     let request_id = vec![request; 16];
-    RotateValuesRequest { versions: vec![one], request_id, ..Default::default() }.encode_to_vec()
+    RotateSecretsRequest { versions: vec![one], request_id, ..Default::default() }.encode_to_vec()
 }
 
 fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
     let answer = wire.call("/coffer.v1.Secrets/Rotate", rotation(request, value));
-    RotateValuesResponse::decode(&answer.expect("the rotation succeeds")[..]).unwrap().numbers
+    RotateSecretsResponse::decode(&answer.expect("the rotation succeeds")[..]).unwrap().numbers
 }
 
 #[test]
@@ -75,9 +76,9 @@ fn concurrent_calls_do_not_hang_a_multithreaded_manager() {
     let create_many = |client: usize| {
         let wire = Wire::of(&node);
         for number in 0..100 {
-            let spec = ValueSpec { name: format!("s-{client}-{number}") };
+            let spec = SecretSpec { name: format!("s-{client}-{number}") };
             let values = vec![NewValue { spec: Some(spec), value: vec![1], version_limit: 0 }];
-            let request = CreateValuesRequest { values, request_id: Vec::new() };
+            let request = CreateSecretsRequest { values, request_id: Vec::new() };
             let path = "/coffer.v1.Secrets/Create";
             let answer = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
             answer.expect("the manager does not hang").expect("the secret is created");

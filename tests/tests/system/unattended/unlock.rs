@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coffer_core::keys::unlock::UnlockKey;
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_tests::{Daemon, Node, Run, cluster, needs, processes, wait_until};
 
 use crate::canary::search::{Marker, files_with, processes_with};

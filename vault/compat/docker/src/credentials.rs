@@ -49,7 +49,7 @@ async fn find_secret(
     service: &str,
 ) -> Result<(String, Option<v1::Value>), HttpError> {
     for name in (0..NAME_ATTEMPTS).map(|at| name_for(service, at)) {
-        let inspect = v1::InspectValueRequest { reference: name.clone() };
+        let inspect = v1::InspectSecretRequest { reference: name.clone() };
         let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
         let known = known.ok().and_then(|known| known.value);
         match known.filter(|known| is_named(known, &name)) {
@@ -79,18 +79,18 @@ pub(crate) async fn store(
             is_object: false,
             expires: None,
         };
-        let rotate = v1::RotateValuesRequest {
+        let rotate = v1::RotateSecretsRequest {
             versions: vec![version],
             only_changed: true,
-            ..v1::RotateValuesRequest::default()
+            ..v1::RotateSecretsRequest::default()
         };
         rpc(calls::secrets(&backend.calls).rotate(rotate)).await?;
         known.id
     } else {
-        let spec = v1::ValueSpec {
+        let spec = v1::SecretSpec {
             name: name.clone(),
             labels: [(REGISTRY_AUTH_OF.to_owned(), service.to_owned())].into(),
-            ..v1::ValueSpec::default()
+            ..v1::SecretSpec::default()
         };
         let value = v1::NewValue {
             spec: Some(spec),
@@ -99,7 +99,7 @@ pub(crate) async fn store(
             is_object: false,
             expiry: None,
         };
-        let create = v1::CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+        let create = v1::CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         let made = rpc(calls::secrets(&backend.calls).create(create)).await?;
         made.ids.into_iter().next().unwrap_or_default()
     };
@@ -119,11 +119,11 @@ fn is_ours(value: &v1::Value, service: &str) -> bool {
 /// nothing if the secret was not created for this service.
 pub(crate) async fn remove_unused(backend: &Backend, service: &str, registry: &Grant) {
     let reference = registry.object.to_string();
-    let inspect = v1::InspectValueRequest { reference: reference.clone() };
+    let inspect = v1::InspectSecretRequest { reference: reference.clone() };
     let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
     if known.is_ok_and(|known| known.value.is_some_and(|value| is_ours(&value, service))) {
         // If removal fails, the secret simply stays in the list of secrets.
-        let remove = v1::RemoveValueRequest { reference };
+        let remove = v1::RemoveSecretRequest { reference };
         rpc(calls::secrets(&backend.calls).remove(remove)).await.ok();
     }
 }

@@ -122,7 +122,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
     let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
     let mut after = Some(String::new());
     while let Some(from) = after {
-        let request = v1::ListValuesRequest {
+        let request = v1::ListSecretsRequest {
             after: from,
             filters: filters.clone(),
             plain_only: true,
@@ -130,7 +130,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
         };
         let page = rpc(calls::configs(&backend.calls).list(request)).await?;
         for v1::Value { id, spec, .. } in page.values {
-            let v1::ValueSpec { name, mut labels, .. } = spec.unwrap_or_default();
+            let v1::SecretSpec { name, mut labels, .. } = spec.unwrap_or_default();
             let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
             labels.remove(NETWORK_LABEL);
             let network = all.entry(name.to_owned()).or_default();
@@ -181,7 +181,7 @@ async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> 
         let mut labels = given.labels("Labels")?;
         labels.insert(NETWORK_LABEL.to_owned(), name.clone());
         let spec =
-            v1::ValueSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
+            v1::SecretSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
         let value = format!(
             "Placeholder for network {name}. To remove it, run: docker network rm {name}\n"
         );
@@ -192,7 +192,7 @@ async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> 
             is_object: false,
             expiry: None,
         }];
-        let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
+        let request = v1::CreateSecretsRequest { values, request_id: Vec::new() };
         rpc(calls::configs(&backend.calls).create(request)).await?;
     }
     created(&json!({ "Id": name, "Warning": NO_OVERLAY }))
@@ -202,7 +202,7 @@ async fn remove(backend: &Backend, name: &str, network: Network) -> HttpResult {
     if let Some(service) = network.used_by {
         return Err(HttpError::bad(format!("network {name} is in use by service {service}")));
     }
-    let request = v1::RemoveValueRequest { reference: network.config.unwrap_or_default() };
+    let request = v1::RemoveSecretRequest { reference: network.config.unwrap_or_default() };
     rpc(calls::configs(&backend.calls).remove(request)).await?;
     done(StatusCode::NO_CONTENT)
 }

@@ -54,7 +54,7 @@ async fn page(
     filters: &[v1::Filter],
     after: String,
 ) -> Result<(Vec<u8>, Option<String>), HttpError> {
-    let request = v1::ListValuesRequest {
+    let request = v1::ListSecretsRequest {
         limit: PAGE,
         after,
         filters: filters.to_vec(),
@@ -97,7 +97,7 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
 }
 
 async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Value, HttpError> {
-    let request = v1::InspectValueRequest { reference: reference.to_owned() };
+    let request = v1::InspectSecretRequest { reference: reference.to_owned() };
     let found = ask!(backend, class, inspect, request).map_err(HttpError::without_rpc_prefix)?;
     Ok(found.value.unwrap_or_default())
 }
@@ -119,7 +119,7 @@ fn spec(
     class: Class,
     given: JsonObject<'_>,
     version: u32,
-) -> Result<(v1::ValueSpec, Vec<u8>), HttpError> {
+) -> Result<(v1::SecretSpec, Vec<u8>), HttpError> {
     given.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
     let templating = given.object("Templating")?;
     if given.has("Templating") && version < TEMPLATES_SINCE {
@@ -132,7 +132,7 @@ fn spec(
     for options in [templating, driver] {
         options.only(&["Name"])?;
     }
-    let spec = v1::ValueSpec {
+    let spec = v1::SecretSpec {
         name: given.text("Name")?,
         labels: given.labels("Labels")?,
         template_driver: templating.text("Name")?,
@@ -161,7 +161,7 @@ pub(crate) async fn create(
         is_object: false,
         expiry: None,
     }];
-    let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
+    let request = v1::CreateSecretsRequest { values, request_id: Vec::new() };
     let made = ask!(backend, class, create, request)?;
     created(&json!({ "ID": made.ids.first() }))
 }
@@ -178,7 +178,7 @@ pub(crate) async fn update(
     let (spec, same_value) = spec(class, JsonObject::of(body)?, u32::MAX)?;
     let found = find(backend, class, reference).await?;
     require_same_drivers(&spec, &found.spec.unwrap_or_default())?;
-    let request = v1::UpdateValueRequest {
+    let request = v1::UpdateSecretRequest {
         reference: found.id,
         expected,
         labels: Some(v1::Labels { labels: spec.labels }),
@@ -191,7 +191,7 @@ pub(crate) async fn update(
 }
 
 /// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
-fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<(), HttpError> {
+fn require_same_drivers(given: &v1::SecretSpec, known: &v1::SecretSpec) -> Result<(), HttpError> {
     for (name, given, known) in [
         ("Driver", &given.driver, &known.driver),
         ("Templating", &given.template_driver, &known.template_driver),
@@ -207,7 +207,7 @@ fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<
 
 pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> HttpResult {
     let reference = find(backend, class, reference).await?.id;
-    ask!(backend, class, remove, v1::RemoveValueRequest { reference })?;
+    ask!(backend, class, remove, v1::RemoveSecretRequest { reference })?;
     done(StatusCode::NO_CONTENT)
 }
 
@@ -217,11 +217,11 @@ mod tests {
 
     #[test]
     fn secret_json_matches_docker_and_omits_the_value() {
-        let spec = v1::ValueSpec {
+        let spec = v1::SecretSpec {
             name: "my.sec_1".to_owned(),
             labels: [("a", "b"), ("c", "\"")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
             driver: "testsec".to_owned(),
-            ..v1::ValueSpec::default()
+            ..v1::SecretSpec::default()
         };
         let value = v1::Value {
             id: "6hjk9oafr86gaf6gk1okad813".to_owned(),

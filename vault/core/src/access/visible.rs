@@ -28,7 +28,7 @@ impl From<ObjectKind> for Kind {
 
 impl Rights {
     /// Finds a secret or config by name or ID, considering only those that the caller may see.
-    pub fn find_value<'a>(
+    pub fn find_secret<'a>(
         &self,
         state: &'a State,
         class: Class,

@@ -1,8 +1,8 @@
 //! Decides what a manager sends to the webhook next, and when it retries. All times are seconds on
 //! a monotonic clock.
 
+use super::fair_queue::Turns;
 use super::tracker::{Observation, Tracker};
-use super::turns::Turns;
 use super::{Message, Progress, Webhook};
 use crate::health::{Facts, leaderless_warnings, own_warnings, warnings};
 use crate::id::ClusterId;

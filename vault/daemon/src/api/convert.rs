@@ -191,7 +191,7 @@ pub(super) fn nanos(at: Timestamp) -> i64 {
     i64::try_from(at.nanos()).unwrap_or(i64::MAX)
 }
 
-pub(super) fn value_spec(spec: v1::ValueSpec) -> Result<(SecretName, Labels), RequestError> {
+pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), RequestError> {
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
@@ -224,7 +224,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Versi
         version_index: object.meta.version_index,
         created_at: nanos(object.meta.created_at),
         updated_at: nanos(object.meta.updated_at),
-        spec: Some(v1::ValueSpec {
+        spec: Some(v1::SecretSpec {
             name: object.name.to_string(),
             labels: object.labels.as_map().clone(),
             template_driver: if object.is_template { DRIVER.to_owned() } else { String::new() },
@@ -439,7 +439,7 @@ mod tests {
     fn next_cursor_is_set_only_if_more_remain() {
         let filled = |limit, messages: &[(&str, usize)]| {
             let mut page = Page::of(limit);
-            let message = |bytes| v1::InspectValueRequest { reference: "x".repeat(bytes) };
+            let message = |bytes| v1::InspectSecretRequest { reference: "x".repeat(bytes) };
             // Stop at the first message that does not fit.
             messages.iter().all(|(name, bytes)| page.push(name, message(*bytes)));
             let (messages, next) = page.finish();

@@ -33,7 +33,7 @@ use super::handshake::{HandshakePermit, Handshaker, RejectionLog};
 use super::listener::{CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use super::node_connection::Connection;
 use super::node_port_slots::NodePortSlots;
-use super::strangers;
+use super::unauthenticated;
 use crate::node::Daemon;
 use crate::node::port::NodePort;
 
@@ -117,7 +117,7 @@ async fn serve(
         let mut stopped = stopped.clone();
         async move { drop(stopped.changed().await) }
     };
-    let strangers = strangers::serve(Arc::clone(&daemon), of_strangers, stop_beside());
+    let strangers = unauthenticated::serve(Arc::clone(&daemon), of_strangers, stop_beside());
     let strangers = daemon.node_runtime.spawn(strangers);
     let beside = daemon.node_runtime.spawn(served!(of_crowd, stop_beside()));
     let serving = served!(of_few, async move {

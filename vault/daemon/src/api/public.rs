@@ -27,9 +27,9 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tower::ServiceExt as _;
 
+use super::compat::{self, CompatServer};
 use super::connection_slots::ConnectionSlots;
 use super::listener::{Peer, Proof};
-use super::vault::{self, VaultServer};
 use crate::node::Daemon;
 pub(super) use payer::Payer;
 
@@ -73,13 +73,13 @@ pub(super) struct PublicServer {
     daemon: Arc<Daemon>,
     over_tls: Router,
     plain: Router,
-    vault: Arc<VaultServer>,
+    vault: Arc<CompatServer>,
     anonymous: Arc<ConnectionSlots>,
     with_token: Arc<ConnectionSlots>,
 }
 
 impl PublicServer {
-    pub(super) fn new(daemon: &Arc<Daemon>, vault: Arc<VaultServer>) -> Self {
+    pub(super) fn new(daemon: &Arc<Daemon>, vault: Arc<CompatServer>) -> Self {
         let plain = certs::router(daemon);
         let over_tls = plain.clone().merge(super::acme::routes(daemon));
         let needs_login = async || {
@@ -137,7 +137,7 @@ impl PublicServer {
         payer: &Payer,
     ) -> Response {
         let (mut head, body) = request.into_parts();
-        if head.uri.path().starts_with(vault::PREFIX) {
+        if head.uri.path().starts_with(compat::PREFIX) {
             let peer = Peer::remote(Proof::Anonymous, address.into(), address);
             let sender = match transport {
                 Transport::Tls => self.vault.identify(&mut head, &peer).await,

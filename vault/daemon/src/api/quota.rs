@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_RECEIVE_TIMEOUT};
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::pace::Pace;
+use coffer_os::cpu_share::Pace;
 use coffer_os::per_key::PerKey;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;

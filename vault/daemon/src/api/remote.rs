@@ -2,13 +2,13 @@
 //! authenticates with a session key or with a certificate issued by `--tls-ca`. Callers with other
 //! keys get a few seconds to log in, and those with none go to `public`. No remote caller is root.
 
+mod caller;
 mod certificate;
 mod client;
 mod consul;
 mod files;
 mod port;
 pub(super) mod secret_pair;
-mod visitor;
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,18 +30,18 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::compat::{self, CompatServer};
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::dns::DnsPort;
 use super::listener::{Connection, Proof, RemotePeer, Servers};
 use super::public::{self, PublicServer, Transport};
-use super::vault::{self, VaultServer};
 use crate::node::Daemon;
+use caller::RemoteCaller;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
 use consul::ConsulServer;
 use files::{ClientTrust, Files, LoadedFiles};
 use port::{Port, Socket};
-use visitor::RemoteCaller;
 
 pub(crate) use files::TlsFiles;
 pub(crate) use port::HostOverride;
@@ -143,7 +143,7 @@ impl Remote {
         mut self,
         daemon: &Arc<Daemon>,
         servers: Servers,
-        vault: Arc<VaultServer>,
+        vault: Arc<CompatServer>,
     ) -> RemoteServerGuard {
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let server = RemoteServer {
@@ -337,7 +337,7 @@ impl RemoteServer {
         // A Vault client may present an unrelated certificate, and rely on its token.
         if matches!(visitor, RemoteCaller::Stranger(_))
             && stream.get_ref().1.alpn_protocol() != Some(b"h2")
-            && vault::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
+            && compat::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
         {
             return Some(Arrival::Anonymous(stream));
         }

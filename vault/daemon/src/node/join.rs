@@ -27,7 +27,7 @@ use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::token::{JoinToken, RootDigest, TokenError};
 use coffer_pki::{Credentials, rollover};
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::{Folder, replace};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::node::Membership;

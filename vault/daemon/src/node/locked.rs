@@ -8,7 +8,7 @@ use coffer_audit::RecordedCall;
 use coffer_core::keys::unlock::{KeyTextError, UnlockKey};
 use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
 use coffer_manager::{Manager, ManagerError};
-use coffer_storage::diskkey::DiskKeyError;
+use coffer_storage::disk_key::DiskKeyError;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;

@@ -23,7 +23,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_proto::v1::peers_client::PeersClient;
 use coffer_raft::data_keys_from;
-use coffer_storage::diskkey::Locked;
+use coffer_storage::disk_key::Locked;
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::node::Membership;
 use coffer_tls::{Dialer, Lane};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 use coffer_core::secret::canary::Decision;
-use coffer_core::secret::rollout::{CanaryTimers, decide};
+use coffer_core::secret::canary_timers::{CanaryTimers, decide};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, SecretAction};
 use coffer_os::throttle::Throttle;

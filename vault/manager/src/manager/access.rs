@@ -85,7 +85,7 @@ impl Manager {
         let rights = self.rights(&view.state, &context);
         let (mut found, mut bytes) = (Vec::new(), 0);
         for (reference, version) in wanted {
-            let secret = rights.find_value(&view.state, Class::Secret, reference);
+            let secret = rights.find_secret(&view.state, Class::Secret, reference);
             let secret = secret.map_err(CallError::from)?;
             let version = secret.resolve(version).ok_or_else(|| {
                 let (name, version) = (secret.name.clone(), version.clone());

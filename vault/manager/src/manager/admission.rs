@@ -30,7 +30,7 @@ use coffer_raft::{ProposeError, View};
 use coffer_tls::Tls;
 use tokio::time::timeout;
 
-use super::external::{self, ExternalError};
+use super::external_ca::{self, ExternalError};
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// How long to wait for the manager join token to be rotated after a manager leaves.
@@ -181,7 +181,7 @@ pub(super) async fn issue_externally(
 ) -> Result<Issued, AdmitError> {
     let (cluster_id, node) = (cluster.id.as_str(), node.as_str());
     let wanted = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
-    let certificate = external::sign(&cluster.signer(), own, &wanted, request, public).await?;
+    let certificate = external_ca::sign(&cluster.signer(), own, &wanted, request, public).await?;
     Ok(issued(cluster, certificate, role, public)?)
 }
 

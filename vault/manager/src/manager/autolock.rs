@@ -14,7 +14,7 @@ use coffer_core::limits::{DISK_LOCK_TIMEOUT, LOCK_SILENCE_TIMEOUT};
 use coffer_core::state::command::{Action, KeysAction, Refusal};
 use coffer_os::entropy;
 use coffer_raft::Freshness;
-use coffer_storage::diskkey::Locked;
+use coffer_storage::disk_key::Locked;
 use tokio::time::{Instant, sleep};
 
 use super::disk_lock::DiskLock;

@@ -23,7 +23,7 @@ use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
 use coffer_pki::Credentials;
 use coffer_raft::ProposeError;
-use coffer_storage::diskkey::{self, DiskKey, DiskKeyChange, with_any};
+use coffer_storage::disk_key::{self, DiskKey, DiskKeyChange, with_any};
 use coffer_storage::folder::{Folder, replace, replace_and_wipe};
 use coffer_storage::keys::KeyChangeError;
 use coffer_storage::node::{self, Membership};
@@ -125,7 +125,7 @@ impl DiskLock {
 
     /// Writes the disk key file and then switches to the new keys.
     fn change(&self, change: DiskKeyChange) -> io::Result<()> {
-        replace_and_wipe(self.folder.as_ref(), diskkey::NAME, &change.file)?;
+        replace_and_wipe(self.folder.as_ref(), disk_key::NAME, &change.file)?;
         self.disk_key.take(change);
         self.enrollment.disk_changed();
         Ok(())

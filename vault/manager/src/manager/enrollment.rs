@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use coffer_os::error_chain::chain;
 use coffer_os::simulation;
-use coffer_storage::diskkey::{DiskKey, Locked};
+use coffer_storage::disk_key::{DiskKey, Locked};
 use coffer_storage::folder::Folder;
 use coffer_storage::unlock_copies;
 use tokio::sync::watch;

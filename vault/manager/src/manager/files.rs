@@ -9,7 +9,7 @@ use coffer_core::keys::unlock::UnlockKey;
 use coffer_os::entropy;
 use coffer_os::state_dir::HomeError;
 use coffer_pki::Credentials;
-use coffer_storage::diskkey::{self, DiskKey, DiskKeyError, with_any};
+use coffer_storage::disk_key::{self, DiskKey, DiskKeyError, with_any};
 use coffer_storage::folder::{Folder, replace};
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
@@ -50,7 +50,7 @@ impl Files {
         read: impl Fn(&'static str) -> Result<Zeroizing<Vec<u8>>, ManagerError>,
         unlock: Option<&UnlockKey>,
     ) -> Result<Self, ManagerError> {
-        let file = read(diskkey::NAME)?;
+        let file = read(disk_key::NAME)?;
         let disk_key = match (DiskKey::parse(&file), unlock) {
             (Err(DiskKeyError::Locked), Some(key)) => DiskKey::parse_locked(&file, key)?,
             (parsed, _) => parsed?,
@@ -72,7 +72,7 @@ impl Files {
     pub fn write(&self) -> io::Result<()> {
         let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
-        replace(folder, diskkey::NAME, &file)?;
+        replace(folder, disk_key::NAME, &file)?;
         let ring = self.keyring.to_file(key, &self.membership.context(), entropy::random());
         replace(folder, keyring::NAME, &ring)?;
         let own = identity::to_file(&self.credentials, key, entropy::random());

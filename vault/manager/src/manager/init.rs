@@ -29,7 +29,7 @@ use coffer_pki::public::PublicKey;
 use coffer_pki::root::{RootError, RootPlan, issue_root};
 use coffer_pki::token::TokenSecret;
 use coffer_pki::{Credentials, csr};
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::Folder;
 use coffer_storage::home;
 use coffer_storage::keyring::Keyring;

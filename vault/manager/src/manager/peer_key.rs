@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coffer_core::node::KeyPin;
 use coffer_os::{entropy, simulation};
 use coffer_pki::key::KeyError;
-use coffer_storage::diskkey::with_any;
+use coffer_storage::disk_key::with_any;
 use coffer_storage::folder::replace_and_wipe;
 use coffer_storage::peer::{self, PeerKey, PeerKeys};
 use coffer_storage::seal::FileError;

@@ -19,7 +19,7 @@ use coffer_raft::View;
 use zeroize::Zeroizing;
 
 use super::admission::IssueError;
-use super::external::{self, ExternalError};
+use super::external_ca::{self, ExternalError};
 use super::init::request;
 use super::{CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
@@ -266,7 +266,7 @@ impl Manager {
             return Ok(String::new());
         };
         let cross_certificate =
-            external::cross_sign(&own, self.tls.as_ref(), &body, &new.certificate).await;
+            external_ca::cross_sign(&own, self.tls.as_ref(), &body, &new.certificate).await;
         Ok(cross_certificate.unwrap_or_default())
     }
 
@@ -301,7 +301,7 @@ impl Manager {
         let (request, public) = request(&own)?;
         let (cluster, node, role) = (cluster.id.as_str(), self.node_id(), Role::Worker);
         let wanted = RequestedIdentity { cluster, node: node.as_str(), role };
-        external::sign(&signer, Some(self.tls.as_ref()), &wanted, request.as_bytes(), &public)
+        external_ca::sign(&signer, Some(self.tls.as_ref()), &wanted, request.as_bytes(), &public)
             .await?;
         Ok(())
     }

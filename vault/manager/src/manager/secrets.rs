@@ -157,7 +157,7 @@ impl Manager {
         };
         let rights = self.rights(state, context);
         let seal_one = |version: &NextVersion| {
-            let object = rights.find_value(state, class, &version.reference)?;
+            let object = rights.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
             let (id, number) = (object.id, object.next);
             let seal_context = self.seal_context(class, id, number);
@@ -198,10 +198,10 @@ impl Manager {
     ) -> Result<Vec<ObjectId>, CallError> {
         let view = self.read().await?;
         let rights = self.rights(&view.state, context);
-        references.iter().map(|one| Ok(rights.find_value(&view.state, class, one)?.id)).collect()
+        references.iter().map(|one| Ok(rights.find_secret(&view.state, class, one)?.id)).collect()
     }
 
-    async fn find_value(
+    async fn find_secret(
         &self,
         context: &RequestContext,
         class: Class,
@@ -250,7 +250,7 @@ impl Manager {
         number: u32,
         is_forced: bool,
     ) -> Result<Changed, CallError> {
-        let id = self.find_value(&context, class, reference).await?;
+        let id = self.find_secret(&context, class, reference).await?;
         let one = DestroyVersion { id, number, is_forced };
         self.change(context, vec![id], Action::Secret(SecretAction::DestroyVersion(class, one)))
             .await
@@ -264,7 +264,7 @@ impl Manager {
         reference: &str,
         change: impl FnOnce(ObjectId) -> UpdateObject,
     ) -> Result<Changed, CallError> {
-        let id = self.find_value(&context, class, reference).await?;
+        let id = self.find_secret(&context, class, reference).await?;
         self.change(context, vec![id], Action::Secret(SecretAction::Update(class, change(id))))
             .await
     }
@@ -276,7 +276,7 @@ impl Manager {
         class: Class,
         reference: &str,
     ) -> Result<Changed, CallError> {
-        let id = self.find_value(&context, class, reference).await?;
+        let id = self.find_secret(&context, class, reference).await?;
         self.change(context, vec![id], Action::Secret(SecretAction::Remove(class, id))).await
     }
 }

@@ -9,7 +9,7 @@ use coffer_core::keys::redact::last_message;
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_os::filter::Filter;
 use coffer_os::simulation;
-use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::disk_key::{self, DiskKey};
 use coffer_storage::folder::{Folder, replace};
 use coffer_storage::{home, unlock_copies};
 use tokio::sync::watch;
@@ -82,16 +82,16 @@ impl UnlockCommand {
     }
 
     /// Decrypts the copy that a locked disk needs, and returns the key with its version.
-    pub async fn recover(&self, state_dir: &Path) -> Result<diskkey::Locked, UnlockCommandError> {
+    pub async fn recover(&self, state_dir: &Path) -> Result<disk_key::Locked, UnlockCommandError> {
         let state_dir = state_dir.to_owned();
         let find = move || {
             let folder = home::at(&state_dir).existing(CLUSTER)?;
-            let version = DiskKey::lock_version(&folder.read(diskkey::NAME)?);
+            let version = DiskKey::lock_version(&folder.read(disk_key::NAME)?);
             version.map(|version| (folder, version)).map_err(io::Error::other)
         };
         let (folder, version) = simulation::blocking(find).await??;
         let version = version.ok_or(UnlockCommandError::NoCopy)?;
-        Ok(diskkey::Locked { key: self.decrypt_stored(folder, version).await?, version })
+        Ok(disk_key::Locked { key: self.decrypt_stored(folder, version).await?, version })
     }
 
     pub(super) async fn decrypt_stored(
@@ -111,7 +111,7 @@ impl UnlockCommand {
     pub async fn store(
         &self,
         folder: Arc<dyn Folder>,
-        diskkey::Locked { key, version }: &diskkey::Locked,
+        disk_key::Locked { key, version }: &disk_key::Locked,
     ) -> Result<(), UnlockCommandError> {
         let (copy, name) = (self.encrypt(key).await?, unlock_copies::name(*version));
         simulation::blocking(move || replace(folder.as_ref(), &name, &copy)).await??;

@@ -3,12 +3,12 @@
 //! be verified without restoring it, and is restored onto an empty node.
 
 mod contents;
+mod encryption;
 mod format;
-mod lock;
 
 pub use contents::{Contents, OpenError, SaveError, open, read_header, save, write};
+pub use encryption::{Key, KeyError, Lock, LockError, UnlockError};
 pub use format::{FormatError, Header};
-pub use lock::{Key, KeyError, Lock, LockError, UnlockError};
 
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use coffer_core::node::Role;
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
 use coffer_raft::adopt;
-use coffer_storage::diskkey::DiskKey;
+use coffer_storage::disk_key::DiskKey;
 use coffer_storage::folder::{Folder, RealFolder};
 use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;

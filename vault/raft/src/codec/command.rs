@@ -130,12 +130,12 @@ fn action_to(action: &Action) -> Stored {
 
 fn secret_action_to(action: &SecretAction) -> Stored {
     match action {
-        SecretAction::Create(class, objects) => Stored::Create(stored::CreateValues {
+        SecretAction::Create(class, objects) => Stored::Create(stored::CreateSecrets {
             class: class_to(*class),
             values: objects.iter().map(new_object_to).collect(),
         }),
         SecretAction::Remove(class, id) => {
-            Stored::Remove(stored::OneValue { class: class_to(*class), id: id.to_string() })
+            Stored::Remove(stored::SecretId { class: class_to(*class), id: id.to_string() })
         }
         SecretAction::Purge(id) => Stored::PurgeSecret(id.to_string()),
         SecretAction::Trash(change) => trash::change_to(change),
@@ -188,7 +188,7 @@ fn node_action_to(action: &NodeAction) -> Stored {
         NodeAction::Describe(id, said) => Stored::DescribeNode(node::description_to(*id, said)),
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
-            Stored::AllowRejoin(node::return_to(*id, *until_secs))
+            Stored::Reenroll(node::reenroll_to(*id, *until_secs))
         }
         NodeAction::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
         NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
@@ -386,7 +386,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::DescribeManager(place) => node::place_from(place)?,
         Stored::DescribeNode(said) => node::description_from(said)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
-        Stored::AllowRejoin(one) => {
+        Stored::Reenroll(one) => {
             Action::Node(NodeAction::Reenroll(NodeId::parse(&one.id)?, one.until_secs))
         }
         Stored::ChangeSeat(change) => seat::change_from(change)?,

@@ -216,8 +216,8 @@ pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::Descri
     stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
 
-pub(super) fn return_to(id: NodeId, until_secs: u64) -> stored::AllowRejoin {
-    stored::AllowRejoin { id: id.to_string(), until_secs }
+pub(super) fn reenroll_to(id: NodeId, until_secs: u64) -> stored::Reenroll {
+    stored::Reenroll { id: id.to_string(), until_secs }
 }
 
 pub(super) fn place_from(place: stored::DescribeManager) -> Result<Action, CodecError> {

@@ -15,7 +15,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::Zeroizing;
 
-use crate::diskkey::DiskKey;
+use crate::disk_key::DiskKey;
 use crate::seal::array;
 
 /// The name prefix of spare files, which can become segments.

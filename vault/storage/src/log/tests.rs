@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::diskkey::DiskKey;
+use crate::disk_key::DiskKey;
 use crate::folder::StoredFile;
 
 type Bytes = Arc<Mutex<Vec<u8>>>;

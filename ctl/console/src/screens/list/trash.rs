@@ -53,7 +53,7 @@ pub(super) async fn undelete(
     let error = call!(cluster, SecretsClient::undelete(request)).await.err();
     // After a double click, the secret has already left the trash.
     if error.as_ref().is_none_or(|error| error.status == StatusCode::NOT_FOUND) {
-        let request = v1::InspectValueRequest { reference: id };
+        let request = v1::InspectSecretRequest { reference: id };
         let found = call!(cluster, SecretsClient::inspect(request)).await;
         if let Some(secret) = found.ok().and_then(|found| found.value) {
             return Ok(
@@ -72,7 +72,7 @@ async fn render(
     selection: Selection,
     error: Option<ConsoleError>,
 ) -> Result<Page, ConsoleError> {
-    let request = v1::ListValuesRequest { folder: None, ..selection.request() };
+    let request = v1::ListSecretsRequest { folder: None, ..selection.request() };
     let listed = call!(cluster, SecretsClient::list_deleted(request)).await?;
     let now = cluster.now();
     let row = |secret: v1::DeletedSecret| Row {

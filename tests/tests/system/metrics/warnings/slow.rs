@@ -4,7 +4,7 @@
 use std::thread;
 
 use coffer_tests::cluster::{leader, nodes};
-use coffer_tests::messages::{CreateValuesRequest, NewValue, ValueSpec};
+use coffer_tests::messages::{CreateSecretsRequest, NewValue, SecretSpec};
 use coffer_tests::node::own_address;
 use coffer_tests::proxy::Proxies;
 use coffer_tests::{Node, Wire, needs};
@@ -58,9 +58,9 @@ fn lagging_manager_is_reported_by_all_managers() {
 fn write_many(node: &Node) {
     let wire = Wire::of(node);
     let create = |number: usize| {
-        let spec = Some(ValueSpec { name: format!("s{number}") });
+        let spec = Some(SecretSpec { name: format!("s{number}") });
         let value = NewValue { spec, value: vec![b'v'; VALUE_BYTES], version_limit: 0 };
-        let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+        let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
         wire.call("/coffer.v1.Secrets/Create", request.encode_to_vec())
             .expect("the secret is created");
     };

@@ -138,7 +138,11 @@ fn canary_decisions_do_not_take_quadratic_time() {
         assert_eq!(bench.state.services().iter().count(), usize::from(services) + 1);
         let once = |_| {
             let begun = std::time::Instant::now();
-            crate::secret::rollout::decide(&bench.state, Timestamp::default(), &mut <_>::default());
+            crate::secret::canary_timers::decide(
+                &bench.state,
+                Timestamp::default(),
+                &mut <_>::default(),
+            );
             begun.elapsed()
         };
         (0..5).map(once).min().unwrap()

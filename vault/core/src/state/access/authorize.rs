@@ -43,7 +43,7 @@ impl Rights {
         let class =
             [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
         let class = class.filter(|_| need.verb == Verb::Write);
-        let object = class.and_then(|class| self.find_value(state, class, &need.name).ok());
+        let object = class.and_then(|class| self.find_secret(state, class, &need.name).ok());
         let granted = object.into_iter().flat_map(|object| state.services_granted(object.id));
         let mut services: Vec<_> = granted.map(|service| service.spec.name.to_string()).collect();
         services.sort();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
-use crate::secret::rollout::can_be_tried;
+use crate::secret::canary_timers::can_be_tried;
 use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;

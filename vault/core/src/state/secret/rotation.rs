@@ -11,7 +11,7 @@ pub use due::DueStep;
 use crate::access::{Kind, RefusalKind, Rights, Verb};
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
-use crate::secret::rollout::can_be_tried;
+use crate::secret::canary_timers::can_be_tried;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
 use crate::secret::{Class, Versioned};
 use crate::service::Service;

@@ -27,7 +27,7 @@ impl Rights {
         reference: &str,
         target: &SecretName,
     ) -> Result<&'a Arc<Versioned>, Refusal> {
-        let source = self.find_value(state, Class::Secret, reference)?;
+        let source = self.find_secret(state, Class::Secret, reference)?;
         let needs = state.needs_to_transfer(how, source.id, target);
         needs.iter().try_for_each(|need| self.require(need))?;
         state.require_transferable(how, source, target)?;

@@ -3,7 +3,7 @@
 use super::held::{held, node, service, task, with_tasks};
 use super::*;
 use crate::secret::canary::{CanaryResult, Decision};
-use crate::secret::rollout::{CanaryTimers, decide};
+use crate::secret::canary_timers::{CanaryTimers, decide};
 use crate::state::command::{RolledBack, SecretAction, ServiceAction};
 
 fn moment(ns: u64) -> Timestamp {

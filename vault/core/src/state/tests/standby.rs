@@ -4,7 +4,7 @@ use super::held::{held, node, service, task};
 use super::*;
 use crate::node::Engine;
 use crate::schedule::plan;
-use crate::secret::rollout::{CanaryTimers, decide};
+use crate::secret::canary_timers::{CanaryTimers, decide};
 use crate::secret::rotation::{RotationAction, RotationChange, Schedule};
 use crate::service::Mode;
 use crate::service::task::HeldVersion;

@@ -230,7 +230,7 @@ impl AssignmentStream {
         for ((class, id), value) in filled {
             let (data, bytes) = (value.content.expose().to_vec(), value.content.len());
             let meta = Some(swarmkit::Meta { created_at: Some(time_of(value.created_at.nanos())) });
-            let spec = Some(swarmkit::ValueSpec { data, templating: None });
+            let spec = Some(swarmkit::SecretSpec { data, templating: None });
             self.add(
                 AssignmentAction::Update,
                 value_item(class, AssignedValue { id, meta, spec }),
@@ -301,7 +301,7 @@ fn open(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, u
     let value = AssignedValue {
         id: wire_id(key),
         meta: Some(swarmkit::Meta { created_at: Some(created_at) }),
-        spec: Some(swarmkit::ValueSpec { data, templating }),
+        spec: Some(swarmkit::SecretSpec { data, templating }),
     };
     Some((value, bytes))
 }

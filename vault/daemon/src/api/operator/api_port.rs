@@ -49,7 +49,7 @@ pub(super) async fn parse_certificate(
     let state = manager.read().await?.state;
     let rights = manager.rights(&state, context);
     let find = |name| {
-        let secret = rights.find_value(&state, Class::Secret, name);
+        let secret = rights.find_secret(&state, Class::Secret, name);
         secret.map(|secret| secret.id).map_err(coffer_manager::CallError::from)
     };
     let (chain, key) = (find(&secrets.chain)?, find(&secrets.key)?);

@@ -38,8 +38,8 @@ impl Scan {
 pub(super) async fn list(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::ListValuesRequest>,
-) -> Result<Response<v1::ListValuesResponse>, Status> {
+    request: Request<v1::ListSecretsRequest>,
+) -> Result<Response<v1::ListSecretsResponse>, Status> {
     let viewing = daemon.view_for(&request);
     let request = request.into_inner();
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
@@ -59,10 +59,10 @@ pub(super) async fn list(
     };
     let (mut values, next) = page.finish();
     values.retain(|value| value.spec.is_some());
-    Ok(Response::new(v1::ListValuesResponse { values, folders, next, index: view.state.index() }))
+    Ok(Response::new(v1::ListSecretsResponse { values, folders, next, index: view.state.index() }))
 }
 
-fn parse_folder(request: &v1::ListValuesRequest) -> Result<Option<&str>, Status> {
+fn parse_folder(request: &v1::ListSecretsRequest) -> Result<Option<&str>, Status> {
     let Some(folder) = request.folder.as_deref() else { return Ok(None) };
     if request.plain_only || !request.filters.is_empty() {
         return Err(Status::invalid_argument(
@@ -82,7 +82,7 @@ struct Listing<'a> {
     state: &'a State,
     rights: &'a Rights,
     class: Class,
-    request: &'a v1::ListValuesRequest,
+    request: &'a v1::ListSecretsRequest,
 }
 
 impl Listing<'_> {

@@ -8,7 +8,7 @@ use coffer_core::secret::{Class, Versioned};
 use coffer_core::state::{Recipient, RecipientGroup, RecipientStatus, State};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
-use coffer_proto::v1::{self, InspectValueRequest, RecipientState};
+use coffer_proto::v1::{self, InspectSecretRequest, RecipientState};
 use tonic::{Request, Response, Status};
 
 use super::holders;
@@ -28,11 +28,11 @@ impl Rollouts for Daemon {
     type WatchSecretStream = ResponseStream<v1::Rollout>;
     type WatchConfigStream = ResponseStream<v1::Rollout>;
 
-    async fn watch_secret(&self, request: Request<InspectValueRequest>) -> WatchResult {
+    async fn watch_secret(&self, request: Request<InspectSecretRequest>) -> WatchResult {
         watch(self, Class::Secret, request).await
     }
 
-    async fn watch_config(&self, request: Request<InspectValueRequest>) -> WatchResult {
+    async fn watch_config(&self, request: Request<InspectSecretRequest>) -> WatchResult {
         watch(self, Class::Config, request).await
     }
 }
@@ -40,14 +40,14 @@ impl Rollouts for Daemon {
 async fn watch(
     daemon: &Daemon,
     class: Class,
-    request: Request<InspectValueRequest>,
+    request: Request<InspectSecretRequest>,
 ) -> WatchResult {
     let (_, view, rights) = daemon.view_for(&request).await?;
     let reader = Reader::of(daemon, &request)?;
     let reference = request.into_inner().reference;
-    let found = rights.find_value(&view.state, class, &reference).or_status()?;
+    let found = rights.find_secret(&view.state, class, &reference).or_status()?;
     let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
-        let object = rights.find_value(&view.state, class, &reference).or_status()?;
+        let object = rights.find_secret(&view.state, class, &reference).or_status()?;
         let mut message = rollout(&view.state, rights, class, object, manager.now());
         message.value.get_or_insert_default().certificate_expires_at =
             manager.meters().stored_certificates.expires_at(class, object);

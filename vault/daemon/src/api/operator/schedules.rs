@@ -22,7 +22,7 @@ pub(super) async fn set(
     let context = request_context(&request, &[])?;
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let request = request.into_inner();
-    let secret = rights.find_value(&view.state, Class::Secret, &request.reference).or_status()?;
+    let secret = rights.find_secret(&view.state, Class::Secret, &request.reference).or_status()?;
     let before = secret.rotation().map(|rotation| rotation.schedule.clone());
     let change = RotationChange::Set(parse_schedule(before, &request)?);
     Ok(change_response(manager.change_rotation(context, &secret.id.to_string(), change).await?))

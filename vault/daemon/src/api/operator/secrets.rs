@@ -50,8 +50,8 @@ fn parse_value(class: Class, is_object: bool, value: Plaintext) -> Result<Plaint
 pub(in crate::api) async fn create_secrets(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::CreateValuesRequest>,
-) -> Result<Response<v1::CreateValuesResponse>, Status> {
+    request: Request<v1::CreateSecretsRequest>,
+) -> Result<Response<v1::CreateSecretsResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
     let has_driver =
         |value: &v1::NewValue| value.spec.as_ref().is_some_and(|spec| !spec.driver.is_empty());
@@ -90,11 +90,11 @@ pub(in crate::api) async fn create_secrets(
     let manager = daemon.manager()?;
     let Changed { index, objects, .. } = manager.create_secrets(context, class, drafts).await?;
     let ids = objects.iter().map(ToString::to_string).collect();
-    Ok(convert::response_for_objects(v1::CreateValuesResponse { ids, index }, objects))
+    Ok(convert::response_for_objects(v1::CreateSecretsResponse { ids, index }, objects))
 }
 
 /// Returns the plugin that supplies a new secret's values, if any.
-fn driver_of(spec: &v1::ValueSpec) -> Result<Option<Driver>, RequestError> {
+fn driver_of(spec: &v1::SecretSpec) -> Result<Option<Driver>, RequestError> {
     let name = Some(&spec.driver).filter(|name| !name.is_empty());
     let name = name.map(|name| DriverName::parse(name)).transpose()?;
     Ok(name.map(|name| Driver { name, refresh_secs: spec.driver_refresh }))
@@ -141,7 +141,7 @@ fn writable<'a>(
     class: Class,
     reference: &str,
 ) -> Result<&'a Versioned, Status> {
-    let object = rights.find_value(state, class, reference).or_status()?;
+    let object = rights.find_secret(state, class, reference).or_status()?;
     rights.require(&RequiredRight::new(Verb::Write, class, object.name.shared())).or_status()?;
     Ok(object)
 }
@@ -169,7 +169,7 @@ fn audit_requested<'a>(
 ) {
     let (Ok(manager), Some(audited)) = (daemon.manager(), &context.audited) else { return };
     *audited.objects.lock() = manager.consensus().with_state(|state| {
-        let found = references.filter_map(|one| Rights::root().find_value(state, class, one).ok());
+        let found = references.filter_map(|one| Rights::root().find_secret(state, class, one).ok());
         found.map(|object| object.id).collect()
     });
 }
@@ -208,14 +208,14 @@ async fn read_secrets(
 pub(in crate::api) async fn inspect_secret(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::InspectValueRequest>,
-) -> Result<Response<v1::InspectValueResponse>, Status> {
+    request: Request<v1::InspectSecretRequest>,
+) -> Result<Response<v1::InspectSecretResponse>, Status> {
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let reference = request.get_ref().reference.as_str();
     if class == Class::Config {
         audit_requested(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
     }
-    let object = rights.find_value(&view.state, class, reference).or_status()?;
+    let object = rights.find_secret(&view.state, class, reference).or_status()?;
     let mut value =
         convert::value_with_versions(&view.state, &rights, class, object, manager.now());
     holders::describe(&view.state, &rights, object, &mut value);
@@ -224,14 +224,14 @@ pub(in crate::api) async fn inspect_secret(
         value.data = convert::data(&manager, &rights, object)?;
     }
     let index = view.state.index();
-    let response = v1::InspectValueResponse { value: Some(value), index };
+    let response = v1::InspectSecretResponse { value: Some(value), index };
     Ok(convert::response_for_named_object(response, object.id, object.name.as_str()))
 }
 
 pub(in crate::api) async fn remove_secret(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::RemoveValueRequest>,
+    request: Request<v1::RemoveSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
@@ -255,14 +255,14 @@ fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, R
 pub(in crate::api) async fn rotate_secrets(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::RotateValuesRequest>,
-) -> Result<Response<v1::RotateValuesResponse>, Status> {
+    request: Request<v1::RotateSecretsRequest>,
+) -> Result<Response<v1::RotateSecretsResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
-    let v1::RotateValuesRequest { versions, only_changed, .. } = request.get_ref();
+    let v1::RotateSecretsRequest { versions, only_changed, .. } = request.get_ref();
     let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
     let is_looked_at = *only_changed || versions.iter().any(has_driver);
     let seen = if is_looked_at { Some(daemon.view_for(&request).await?) } else { None };
-    let v1::RotateValuesRequest {
+    let v1::RotateSecretsRequest {
         mut versions,
         keep_pending,
         label,
@@ -304,7 +304,7 @@ pub(in crate::api) async fn rotate_secrets(
         if versions.is_empty() {
             guess.into_iter().for_each(GuessCharge::refund);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
-            let response = v1::RotateValuesResponse { numbers, index, ..Default::default() };
+            let response = v1::RotateSecretsResponse { numbers, index, ..Default::default() };
             return Ok(convert::response_for_objects(response, compared));
         }
     }
@@ -323,7 +323,7 @@ fn rotate_response(
     manager: &Manager,
     changed: Changed,
     places: Vec<bool>,
-) -> Response<v1::RotateValuesResponse> {
+) -> Response<v1::RotateSecretsResponse> {
     let Changed { index, objects, numbers, .. } = changed;
     let replaces_dated =
         manager.consensus().with_state(|state| expiry::replaces_dated(state, &objects, &numbers));
@@ -331,7 +331,7 @@ fn rotate_response(
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
     let untested = schedules::untested(manager, &objects);
-    let response = v1::RotateValuesResponse { numbers, index, replaces_dated, untested };
+    let response = v1::RotateSecretsResponse { numbers, index, replaces_dated, untested };
     convert::response_for_objects(response, objects)
 }
 
@@ -352,11 +352,11 @@ fn is_change(
 pub(in crate::api) async fn activate_versions(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::ActivateValuesRequest>,
+    request: Request<v1::ActivateSecretsRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
     let canary = u8::try_from(request.get_ref().canary).unwrap_or(u8::MAX);
-    let target = |one: v1::ActivateValue| {
+    let target = |one: v1::ActivateSecret| {
         let version = match one.version.as_str() {
             "" => VersionRef::Label(VersionLabel::pending()),
             text => VersionRef::parse(text)?,
@@ -373,8 +373,8 @@ pub(in crate::api) async fn activate_versions(
 pub(in crate::api) async fn rollback_secrets(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::RollbackValuesRequest>,
-) -> Result<Response<v1::RollbackValuesResponse>, Status> {
+    request: Request<v1::RollbackSecretsRequest>,
+) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
     let context = request_context(&request, &[]);
     let references = bounded(request.into_inner().references);
     let (context, references) = context.and_then(|context| Ok((context, references?)))?;
@@ -383,7 +383,7 @@ pub(in crate::api) async fn rollback_secrets(
         manager.rollback_secrets(context, class, &references).await?;
     let step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
     let steps = rolled_back.into_iter().map(step).collect();
-    Ok(convert::response_for_objects(v1::RollbackValuesResponse { index, steps }, objects))
+    Ok(convert::response_for_objects(v1::RollbackSecretsResponse { index, steps }, objects))
 }
 
 pub(in crate::api) async fn destroy_version(
@@ -400,11 +400,11 @@ pub(in crate::api) async fn destroy_version(
 pub(in crate::api) async fn update_secret(
     daemon: &Daemon,
     class: Class,
-    request: Request<v1::UpdateValueRequest>,
+    request: Request<v1::UpdateSecretRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
     let viewing = daemon.view_for(&request);
-    let v1::UpdateValueRequest { reference, expected, labels, version_limit, same, expiry } =
+    let v1::UpdateSecretRequest { reference, expected, labels, version_limit, same, expiry } =
         request.into_inner();
     if let Some(same) = same {
         // Docker's clients send back the whole object, but may only change its labels.
@@ -441,41 +441,41 @@ macro_rules! serve {
 
             async fn create(
                 &self,
-                request: Request<v1::CreateValuesRequest>,
-            ) -> Result<Response<v1::CreateValuesResponse>, Status> {
+                request: Request<v1::CreateSecretsRequest>,
+            ) -> Result<Response<v1::CreateSecretsResponse>, Status> {
                 create_secrets(self, $class, request).await
             }
 
             async fn list(
                 &self,
-                request: Request<v1::ListValuesRequest>,
-            ) -> Result<Response<v1::ListValuesResponse>, Status> {
+                request: Request<v1::ListSecretsRequest>,
+            ) -> Result<Response<v1::ListSecretsResponse>, Status> {
                 super::listing::list(self, $class, request).await
             }
 
             async fn inspect(
                 &self,
-                request: Request<v1::InspectValueRequest>,
-            ) -> Result<Response<v1::InspectValueResponse>, Status> {
+                request: Request<v1::InspectSecretRequest>,
+            ) -> Result<Response<v1::InspectSecretResponse>, Status> {
                 inspect_secret(self, $class, request).await
             }
 
-            async fn remove(&self, request: Request<v1::RemoveValueRequest>) -> ChangeResult {
+            async fn remove(&self, request: Request<v1::RemoveSecretRequest>) -> ChangeResult {
                 remove_secret(self, $class, request).await
             }
 
             async fn rotate(
                 &self,
-                request: Request<v1::RotateValuesRequest>,
-            ) -> Result<Response<v1::RotateValuesResponse>, Status> {
+                request: Request<v1::RotateSecretsRequest>,
+            ) -> Result<Response<v1::RotateSecretsResponse>, Status> {
                 rotate_secrets(self, $class, request).await
             }
 
-            async fn activate(&self, request: Request<v1::ActivateValuesRequest>) -> ChangeResult {
+            async fn activate(&self, request: Request<v1::ActivateSecretsRequest>) -> ChangeResult {
                 activate_versions(self, $class, request).await
             }
 
-            async fn rollback(&self, request: Request<v1::RollbackValuesRequest>) -> Result<Response<v1::RollbackValuesResponse>, Status> {
+            async fn rollback(&self, request: Request<v1::RollbackSecretsRequest>) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
                 rollback_secrets(self, $class, request).await
             }
 
@@ -483,7 +483,7 @@ macro_rules! serve {
                 destroy_version(self, $class, request).await
             }
 
-            async fn update(&self, request: Request<v1::UpdateValueRequest>) -> ChangeResult {
+            async fn update(&self, request: Request<v1::UpdateSecretRequest>) -> ChangeResult {
                 update_secret(self, $class, request).await
             }
         }
@@ -503,7 +503,7 @@ serve! {
 
     async fn list_deleted(
         &self,
-        request: Request<v1::ListValuesRequest>,
+        request: Request<v1::ListSecretsRequest>,
     ) -> Result<Response<v1::ListDeletedResponse>, Status> {
         trash::list(self, request).await
     }
@@ -514,7 +514,7 @@ serve! {
 
     async fn purge(
         &self,
-        request: Request<v1::RemoveValueRequest>,
+        request: Request<v1::RemoveSecretRequest>,
     ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
         trash::purge(self, request).await
     }

@@ -15,7 +15,7 @@ use crate::node::Daemon;
 
 pub(super) async fn list(
     daemon: &Daemon,
-    request: Request<v1::ListValuesRequest>,
+    request: Request<v1::ListSecretsRequest>,
 ) -> Result<Response<v1::ListDeletedResponse>, Status> {
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let (state, request, now) = (&view.state, request.into_inner(), manager.now());
@@ -69,7 +69,7 @@ pub(super) async fn undelete(
 
 pub(super) async fn purge(
     daemon: &Daemon,
-    request: Request<v1::RemoveValueRequest>,
+    request: Request<v1::RemoveSecretRequest>,
 ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
     let (context, reference) = (request_context(&request, &[])?, request.into_inner().reference);
     let (changed, left) = daemon.manager()?.purge_secret(context, &reference).await?;

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use coffer_core::node::connection_slots::LimitKey;
-use coffer_os::pace::Pace;
+use coffer_os::cpu_share::Pace;
 use parking_lot::Mutex;
 
 use crate::api::connection_slots::ConnectionSlot;

@@ -25,10 +25,10 @@ use tokio_rustls::TlsAcceptor;
 use tonic::Status;
 
 use super::{TLS_HANDSHAKE_RECORD, set_options};
+use crate::api::compat::{Adapter, CompatServer};
 use crate::api::connection_slots::ConnectionSlots;
 use crate::api::listener::{Peer, Proof};
 use crate::api::public::{HEADER_BYTES_MAX, NEEDS_TLS, Payer, READ_TIMEOUT};
-use crate::api::vault::{Adapter, VaultServer};
 use crate::node::Daemon;
 
 /// The limit on connections that have not sent a valid token, counted by source address.
@@ -55,7 +55,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// The server for Consul's API.
 pub(super) struct ConsulServer {
     daemon: Arc<Daemon>,
-    api: Arc<VaultServer>,
+    api: Arc<CompatServer>,
     anonymous: Arc<ConnectionSlots>,
     with_token: Arc<ConnectionSlots>,
     /// The permits for open sockets.
@@ -68,7 +68,7 @@ impl ConsulServer {
         let [anonymous, with_token] = shares(files.unwrap_or(usize::MAX));
         Self {
             daemon: Arc::clone(daemon),
-            api: VaultServer::with_adapter(daemon, CONSUL),
+            api: CompatServer::with_adapter(daemon, CONSUL),
             open: Arc::new(Semaphore::new(anonymous.total + with_token.total + CLOSING_MAX)),
             anonymous: ConnectionSlots::new(anonymous),
             with_token: ConnectionSlots::new(with_token),

@@ -26,7 +26,7 @@ impl Manager {
             let state = self.read().await?.state;
             let rights = self.rights(&state, &context);
             let object =
-                rights.find_value(&state, class, &patch.reference).map_err(CallError::from)?;
+                rights.find_secret(&state, class, &patch.reference).map_err(CallError::from)?;
             let need = RequiredRight::new(Verb::Write, class, object.name.shared());
             rights.require(&need).map_err(|denied| CallError::Refused(denied.into()))?;
             if patch.expected.is_none() {

@@ -18,7 +18,7 @@ impl Manager {
         reference: &str,
         change: RotationChange,
     ) -> Result<Changed, CallError> {
-        let id = self.find_value(&context, Class::Secret, reference).await?;
+        let id = self.find_secret(&context, Class::Secret, reference).await?;
         let action = SecretAction::Rotation(Box::new(RotationAction::Change(id, change)));
         self.change(context, vec![id], Action::Secret(action)).await
     }

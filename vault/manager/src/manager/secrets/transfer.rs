@@ -27,7 +27,7 @@ impl Manager {
         reference: &str,
         name: SecretName,
     ) -> Result<Changed, CallError> {
-        let id = self.find_value(&context, Class::Secret, reference).await?;
+        let id = self.find_secret(&context, Class::Secret, reference).await?;
         self.change(context, vec![id], Action::Secret(SecretAction::Rename(id, name))).await
     }
 

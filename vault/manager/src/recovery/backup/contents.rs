@@ -12,8 +12,8 @@ use coffer_raft::{CodecError, IncompleteError, View, ViewReader};
 use coffer_storage::keyring::{Keyring, KeyringError};
 use tokio::time::sleep;
 
+use super::encryption::{Key, Lock, UnlockError};
 use super::format::{FormatError, Header, Reader, Writer};
-use super::lock::{Key, Lock, UnlockError};
 use crate::manager::{CallError, Manager};
 
 /// The number of times to check for a data key that the state already uses but that this manager

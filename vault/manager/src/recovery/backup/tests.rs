@@ -9,8 +9,8 @@ use coffer_core::time::Timestamp;
 use static_assertions::assert_not_impl_any;
 use zeroize::Zeroizing;
 
+use super::encryption::{Key, KeyError, Lock, LockError, UnlockError};
 use super::format::{FormatError, Header, Reader, Writer};
-use super::lock::{Key, KeyError, Lock, LockError, UnlockError};
 
 assert_not_impl_any!(Lock: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 assert_not_impl_any!(Key: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);

@@ -429,7 +429,7 @@ fn lists_and_lookups_treat_hidden_objects_as_missing() {
         let prefixes = ids.iter().flat_map(|id| [1, 2, 4, 25].map(|length| id.split_at(length).0));
         for reference in prefixes.chain(SECRETS) {
             let [one, other] = [state, &without.state]
-                .map(|state| rights.find_value(state, Class::Secret, reference));
+                .map(|state| rights.find_secret(state, Class::Secret, reference));
             prop_assert_eq!(one, other);
         }
         Ok(())

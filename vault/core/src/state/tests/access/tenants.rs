@@ -1,7 +1,7 @@
 //! Tests that a team cannot exhaust shared resources, or keep acting on a right that it has lost.
 
 use super::*;
-use crate::secret::rollout::{CanaryTimers, decide};
+use crate::secret::canary_timers::{CanaryTimers, decide};
 use crate::service::FailureAction;
 use crate::state::command::growth::{CapacityError, Growth};
 use crate::state::command::{SecretAction, ServiceAction};

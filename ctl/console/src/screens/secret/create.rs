@@ -22,7 +22,7 @@ pub(super) struct CreateQuery {
 }
 
 #[derive(Template)]
-#[template(path = "value/create.html")]
+#[template(path = "secret/create.html")]
 struct CreatePage<'a> {
     form: &'a ValueForm,
     nonce: String,
@@ -51,7 +51,7 @@ fn page(cluster: &Cluster, form: &ValueForm, error: Option<&ConsoleError>) -> Pa
 async fn create(cluster: &Cluster, form: &ValueForm) -> Result<(), ConsoleError> {
     let lines = form.labels.lines().map(str::trim).filter(|line| !line.is_empty());
     let labels = lines.map(|line| line.split_once('=').unwrap_or((line, "")));
-    let spec = v1::ValueSpec {
+    let spec = v1::SecretSpec {
         name: form.target().name,
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         template_driver: form.template_driver.clone(),
@@ -65,6 +65,6 @@ async fn create(cluster: &Cluster, form: &ValueForm) -> Result<(), ConsoleError>
         is_object: form.is_object(),
         expiry: date.is_some().then(|| v1::ExpiryChange { date, ..Default::default() }),
     };
-    let request = v1::CreateValuesRequest { values: vec![value], request_id: form.request_id() };
+    let request = v1::CreateSecretsRequest { values: vec![value], request_id: form.request_id() };
     call_for!(cluster, form.kind, create(request)).map(drop)
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, confirm, expiry, schedule};
+use super::{SecretError, confirm, expiry, schedule};
 use crate::args::ChangeArgs;
 use crate::client::{Client, Labels, MetadataChange, RollbackStep};
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::grant;
 use crate::host::Host;
@@ -24,7 +24,7 @@ pub(super) async fn remove(
     references: &[String],
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    each::print_done(references, async |reference| client.remove_secret(class, reference).await)
+    for_each::print_done(references, async |reference| client.remove_secret(class, reference).await)
         .await
 }
 
@@ -55,10 +55,10 @@ pub(super) async fn activate(
 }
 
 /// Parses `NAME` or `NAME@VERSION`.
-fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
+fn parse_target(typed: &str) -> Result<(String, String), SecretError> {
     match grant::split_version(typed) {
         None => Ok((typed.to_owned(), String::new())),
-        Some((_, "")) => Err(VersionedError::VersionMissing(typed.to_owned())),
+        Some((_, "")) => Err(SecretError::VersionMissing(typed.to_owned())),
         Some((name, version)) => Ok((name.to_owned(), version.to_owned())),
     }
 }
@@ -115,7 +115,7 @@ pub(super) async fn destroy(
 pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Result<(), Failure> {
     let ChangeArgs { labels_add, labels_rm, version_limit, reference, .. } = args;
     if !class.is_secret() && (args.rotate_off || !args.schedule.is_empty()) {
-        return Err(VersionedError::ScheduledConfig.into());
+        return Err(SecretError::ScheduledConfig.into());
     }
     let client = Client::connect(host).await?;
     let labels = if labels_add.is_empty() && labels_rm.is_empty() {
@@ -146,10 +146,10 @@ fn changed(
     mut labels: Labels,
     add: Vec<(String, String)>,
     remove: &[String],
-) -> Result<Labels, VersionedError> {
+) -> Result<Labels, SecretError> {
     for key in remove {
         if labels.remove(key).is_none() {
-            return Err(VersionedError::NoLabel { class, key: key.clone() });
+            return Err(SecretError::NoLabel { class, key: key.clone() });
         }
     }
     labels.extend(add);
@@ -172,7 +172,7 @@ mod tests {
             ("a@3", target("a", "3")),
             ("a@blue", target("a", "blue")),
             ("a@3@4", target("a", "3@4")),
-            ("a@", Err(VersionedError::VersionMissing("a@".to_owned()))),
+            ("a@", Err(SecretError::VersionMissing("a@".to_owned()))),
         ] {
             assert_eq!(parse_target(typed), expected, "{typed}");
         }
@@ -184,7 +184,7 @@ mod tests {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
         let missing =
-            |key: &str| Err(VersionedError::NoLabel { class: Class::Secret, key: key.to_owned() });
+            |key: &str| Err(SecretError::NoLabel { class: Class::Secret, key: key.to_owned() });
         for (add, remove, expected) in [
             (&[][..], &[][..], Ok(labels(&[("a", "1"), ("b", "2")]))),
             (&[("c", "3")], &["a"], Ok(labels(&[("b", "2"), ("c", "3")]))),

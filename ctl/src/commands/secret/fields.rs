@@ -2,17 +2,17 @@
 
 use coffer_core::secret::fields::{self, FieldName};
 
-use super::VersionedError;
+use super::SecretError;
 use crate::plaintext::Plaintext;
 
 /// Replaces each value with an object that holds it in `field`, if a field is given.
 pub(super) fn wrap(
     values: &mut [(String, Plaintext)],
     field: Option<&FieldName>,
-) -> Result<(), VersionedError> {
+) -> Result<(), SecretError> {
     let Some(field) = field else { return Ok(()) };
     for (_, value) in values {
-        let text = str::from_utf8(value.expose()).map_err(|_| VersionedError::BinaryField)?;
+        let text = str::from_utf8(value.expose()).map_err(|_| SecretError::BinaryField)?;
         *value = fields::patch_of(Some((field, text)), &[]).into();
     }
     Ok(())

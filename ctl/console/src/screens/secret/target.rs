@@ -101,7 +101,7 @@ impl Target {
     }
 
     pub(super) async fn inspect(&self, cluster: &Cluster) -> Result<v1::Value, ConsoleError> {
-        let request = v1::InspectValueRequest { reference: self.name.clone() };
+        let request = v1::InspectSecretRequest { reference: self.name.clone() };
         call_for!(cluster, self.kind, inspect(request))?.value.ok_or_else(incomplete)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
-use super::{VersionedError, expiry, fields, generate, newline, round};
+use super::{SecretError, expiry, fields, generate, newline, round};
 use crate::args::RotateArgs;
 use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
@@ -28,7 +28,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         parse_sources(class, &args.typed)?
     };
     if args.if_version.is_some() && sources.len() > 1 {
-        return Err(VersionedError::IfVersionWithSeveral(class).into());
+        return Err(SecretError::IfVersionWithSeveral(class).into());
     }
     let mut values = Vec::new();
     for (name, file) in &sources {
@@ -90,28 +90,25 @@ pub(crate) fn line(name: &str, number: u32) -> String {
 
 /// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Only the first form accepts a
 /// path that contains `=`.
-fn parse_sources(
-    class: Class,
-    typed: &[String],
-) -> Result<Vec<(&str, Option<&str>)>, VersionedError> {
+fn parse_sources(class: Class, typed: &[String]) -> Result<Vec<(&str, Option<&str>)>, SecretError> {
     let sources = match typed {
         [name] if !name.contains('=') => vec![(name.as_str(), None)],
         [name, file] if !name.contains('=') || grant::is_path(name) && !file.contains('=') => {
             vec![(name.as_str(), Some(file.as_str()))]
         }
-        [first, ..] if !first.contains('=') => return Err(VersionedError::RotateForm(class)),
+        [first, ..] if !first.contains('=') => return Err(SecretError::RotateForm(class)),
         pairs => pairs.iter().map(|pair| parse_pair(pair)).collect::<Result<_, _>>()?,
     };
     match sources.iter().filter(|(_, file)| *file == Some(STDIN)).count() {
         0 | 1 => Ok(sources),
-        times => Err(VersionedError::StdinTwice(times)),
+        times => Err(SecretError::StdinTwice(times)),
     }
 }
 
-fn parse_pair(pair: &str) -> Result<(&str, Option<&str>), VersionedError> {
+fn parse_pair(pair: &str) -> Result<(&str, Option<&str>), SecretError> {
     match pair.split_once('=') {
         Some((name, file)) if !name.is_empty() && !file.is_empty() => Ok((name, Some(file))),
-        _ => Err(VersionedError::RotatePair(pair.to_owned())),
+        _ => Err(SecretError::RotatePair(pair.to_owned())),
     }
 }
 
@@ -121,8 +118,8 @@ mod tests {
 
     #[test]
     fn parses_name_and_file_arguments() {
-        let pair = |text: &str| Err(VersionedError::RotatePair(text.to_owned()));
-        let form = || Err(VersionedError::RotateForm(Class::Secret));
+        let pair = |text: &str| Err(SecretError::RotatePair(text.to_owned()));
+        let form = || Err(SecretError::RotateForm(Class::Secret));
         for (typed, expected) in [
             (&["a"][..], Ok(vec![("a", None)])),
             (&["a", "f"], Ok(vec![("a", Some("f"))])),
@@ -135,7 +132,7 @@ mod tests {
             (&["a=f", "b"], pair("b")),
             (&["a=f", "b="], pair("b=")),
             (&["=f"], pair("=f")),
-            (&["a=-", "b=f", "c=-"], Err(VersionedError::StdinTwice(2))),
+            (&["a=-", "b=f", "c=-"], Err(SecretError::StdinTwice(2))),
         ] {
             let typed: Vec<String> = typed.iter().map(|word| (*word).to_owned()).collect();
             assert_eq!(parse_sources(Class::Secret, &typed), expected, "{typed:?}");

@@ -2,17 +2,17 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
-use super::VersionedError;
+use super::SecretError;
 use crate::host::Host;
 use crate::limits::ANSWER_BYTES_MAX;
 use crate::out;
 
 /// Asks for confirmation, and fails if standard input is not a terminal.
-pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
+pub(crate) fn ask(host: &Host, question: &str) -> Result<(), SecretError> {
     if !io::stdin().is_terminal() {
-        return Err(VersionedError::ConfirmationRequired);
+        return Err(SecretError::ConfirmationRequired);
     }
-    if is_confirmed(host, question) { Ok(()) } else { Err(VersionedError::Cancelled) }
+    if is_confirmed(host, question) { Ok(()) } else { Err(SecretError::Cancelled) }
 }
 
 /// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case

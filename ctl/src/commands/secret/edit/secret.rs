@@ -9,7 +9,7 @@ use coffer_core::secret::{Class, fields};
 
 use super::{Draft, EditError, MEMORY, run_editor, store};
 use crate::client::Client;
-use crate::commands::versioned::rotate;
+use crate::commands::secret::rotate;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;

@@ -7,11 +7,11 @@ use coffer_proto::v1::DeletedSecret;
 
 use crate::args::ListArgs;
 use crate::client::Client;
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{clock, human, natural, out};
+use crate::{clock, human, natural_order, out};
 
 /// The ID is never shortened or omitted, because only the full ID selects one of several deleted
 /// secrets with the same name.
@@ -34,7 +34,7 @@ pub(super) async fn list(
     }
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut found = Client::connect(host).await?.list_deleted(filters).await?;
-    found.sort_by(|a, b| natural::compare(&a.name, &b.name));
+    found.sort_by(|a, b| natural_order::compare(&a.name, &b.name));
     let now = clock::now_ns();
     let row = |DeletedSecret { id, name, labels, deleted_at, expires_at, .. }| {
         let (age, until) = (human::age(now, deleted_at), human::to_the_second(expires_at));
@@ -45,7 +45,7 @@ pub(super) async fn list(
 
 pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    each::print_done(references, async |reference| {
+    for_each::print_done(references, async |reference| {
         if client.purge_secret(reference).await?.has_deleted {
             out::error_line(format_args!(
                 "Earlier secrets named {reference} can still be undeleted. Repeat the command to destroy them too."
@@ -79,8 +79,10 @@ pub(crate) async fn undelete(
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
-    each::print_done(references, async |one| client.undelete_secrets(vec![one.to_owned()]).await)
-        .await
+    for_each::print_done(references, async |one| {
+        client.undelete_secrets(vec![one.to_owned()]).await
+    })
+    .await
 }
 
 /// Restores the most recently deleted secret of each name with this prefix.

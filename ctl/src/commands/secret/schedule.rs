@@ -9,7 +9,7 @@ use coffer_core::words::quoted;
 use coffer_proto::v1::{self, RotationStatus};
 use serde_json::{Value, json};
 
-use super::VersionedError;
+use super::SecretError;
 use crate::args::CreateArgs;
 use crate::args::schedule::ScheduleArgs;
 use crate::client::Client;
@@ -33,12 +33,12 @@ impl NewSchedule {
             return Ok(None);
         }
         if !class.is_secret() {
-            return Err(VersionedError::ScheduledConfig.into());
+            return Err(SecretError::ScheduledConfig.into());
         }
         if content.field.as_ref().is_some_and(|field| field.as_str() != PASSWORD_FIELD) {
-            return Err(VersionedError::ScheduledField.into());
+            return Err(SecretError::ScheduledField.into());
         }
-        let defaults = Schedule::every(flags.every.ok_or(VersionedError::NoInterval)?);
+        let defaults = Schedule::every(flags.every.ok_or(SecretError::NoInterval)?);
         let [job, users] =
             [&flags.job, &flags.users].map(|text| text.as_deref().filter(|text| !text.is_empty()));
         let schedule = Schedule {
@@ -86,7 +86,7 @@ pub(super) fn add_user(values: &mut [(String, Plaintext)], user: &str) -> Result
         FieldName::parse(field).map(|field| fields::patch_of(Some((&field, text)), &[]))
     };
     for (_, value) in values {
-        let password = str::from_utf8(value.expose()).map_err(|_| VersionedError::BinaryField)?;
+        let password = str::from_utf8(value.expose()).map_err(|_| SecretError::BinaryField)?;
         let password = object(PASSWORD_FIELD, password)?;
         *value = fields::merge(&object(USERNAME_FIELD, user)?, &password)?.into();
     }

@@ -5,16 +5,16 @@ use std::io::{IsTerminal, Read};
 use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
 use serde_json::json;
 
-use crate::args::{ExternalCa, JoinArgs, JsonArgs, SwarmSettingsArgs, UpdateSwarmArgs};
+use crate::args::{ClusterSettingsArgs, ExternalCa, JoinArgs, JsonArgs, UpdateClusterArgs};
 use crate::client::{Client, StatusResponse};
-use crate::commands::versioned::confirm;
+use crate::commands::secret::confirm;
 use crate::commands::{api_port, lock, role_progress, root};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
 
 /// Printed before the error when `init` succeeds but switching to the external CA fails.
-const SWARM_WITHOUT_EXTERNAL: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
+const CREATED_WITHOUT_EXTERNAL_CA: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after Docker's `swarm init` output.
 const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.";
 /// The maximum number of bytes read from standard input. A join token has only 85 characters.
@@ -22,7 +22,7 @@ const TOKEN_BYTES_MAX: u64 = 1_024;
 
 /// An error from a swarm command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum SwarmError {
+pub(crate) enum ClusterError {
     #[error("unknown role {0}")]
     UnknownRole(String),
     #[error(
@@ -60,7 +60,7 @@ pub(crate) async fn init(
     advertise_addr: String,
     autolock: bool,
     volumes: bool,
-    settings: &SwarmSettingsArgs,
+    settings: &ClusterSettingsArgs,
     external: Vec<ExternalCa>,
 ) -> Result<(), Failure> {
     let rotation = root::external_root(&external)?;
@@ -70,7 +70,7 @@ pub(crate) async fn init(
         // Switch to the external CA. The swarm had to be created with its own root first, because
         // only a node in a swarm can contact the external CA.
         if let Err(error) = root::change_to(&client, wanted).await {
-            out::error_line(SWARM_WITHOUT_EXTERNAL);
+            out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
             // Print the unlock key despite the error, because the swarm was created and its disk is
             // already locked.
             if let Some(key) = &unlock_key {
@@ -108,7 +108,7 @@ pub(crate) async fn force_new_cluster(host: &Host, is_confirmed: bool) -> Result
     out::progress(recovery_summary(&status, &remains, clock::now_ns()))?;
     if !is_confirmed {
         if !std::io::stdin().is_terminal() {
-            return Err(SwarmError::ConfirmationRequired.into());
+            return Err(ClusterError::ConfirmationRequired.into());
         }
         confirm::ask(host, "Continue?")?;
     }
@@ -150,8 +150,8 @@ fn init_text(made: &InitResponse) -> String {
     )
 }
 
-pub(crate) fn parse_role(word: &str) -> Result<NodeRole, SwarmError> {
-    NodeRole::from_word(word).ok_or_else(|| SwarmError::UnknownRole(word.to_owned()))
+pub(crate) fn parse_role(word: &str) -> Result<NodeRole, ClusterError> {
+    NodeRole::from_word(word).ok_or_else(|| ClusterError::UnknownRole(word.to_owned()))
 }
 
 pub(crate) fn join_text(role: NodeRole, token: &str, address: &str) -> String {
@@ -165,9 +165,9 @@ pub(crate) fn join_text(role: NodeRole, token: &str, address: &str) -> String {
 /// Joins this node to a cluster.
 pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
     let availability = Availability::from_word(&args.availability)
-        .ok_or(SwarmError::Availability(args.availability))?;
+        .ok_or(ClusterError::Availability(args.availability))?;
     let token = match args.token.as_str() {
-        "" => return Err(SwarmError::NoToken.into()),
+        "" => return Err(ClusterError::NoToken.into()),
         "-" => typed_token()?,
         token => token.to_owned(),
     };
@@ -175,7 +175,7 @@ pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
     let joining = client.join(args.remote, token, args.advertise_addr, availability, args.volumes);
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.done {
-        return Err(SwarmError::StillJoining.into());
+        return Err(ClusterError::StillJoining.into());
     }
     Ok(out::line(format_args!("This node joined a swarm as a {}.", joined.role().word()))?)
 }
@@ -184,7 +184,7 @@ fn typed_token() -> Result<String, Failure> {
     let mut token = String::new();
     std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut token).map_err(Failure::of_input)?;
     if u64::try_from(token.len()).is_ok_and(|length| length == TOKEN_BYTES_MAX) {
-        return Err(SwarmError::LongToken.into());
+        return Err(ClusterError::LongToken.into());
     }
     Ok(token.trim().to_owned())
 }
@@ -215,7 +215,7 @@ pub(crate) async fn join_token(
     let token = match role {
         NodeRole::Worker => &tokens.worker,
         NodeRole::Manager if tokens.manager_withheld.is_empty() => &tokens.manager,
-        NodeRole::Manager => return Err(SwarmError::Withheld(tokens.manager_withheld).into()),
+        NodeRole::Manager => return Err(ClusterError::Withheld(tokens.manager_withheld).into()),
     };
     if format.is_json() {
         let fields = json!({ "Role": role.word(), "Token": token, "Addr": tokens.advertise_addr });
@@ -231,12 +231,12 @@ pub(crate) async fn join_token(
 }
 
 /// Updates cluster-wide settings. If any change would be rejected, none is applied.
-pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Failure> {
+pub(crate) async fn update(host: &Host, args: UpdateClusterArgs) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
     let is_api = args.settings.has_api_settings() || args.api_cert.is_some();
     let is_update = args.autolock.is_some() || is_api || !args.settings.is_empty();
     if !is_update && !args.has_backup_settings() && !is_external {
-        return Err(SwarmError::NoChange.into());
+        return Err(ClusterError::NoChange.into());
     }
     let client = Client::connect(host).await?;
     // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
@@ -245,7 +245,7 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
         client.schedule_backups(&args, true).await?;
     }
     if is_update && (is_external || args.has_backup_settings()) {
-        client.update_swarm(&args, true).await?;
+        client.update_cluster(&args, true).await?;
     }
     if is_external {
         root::sign_by(&client, &args.external_ca).await?;
@@ -253,7 +253,7 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
     if args.has_backup_settings() {
         client.schedule_backups(&args, false).await?;
     }
-    let key = if is_update { client.update_swarm(&args, false).await? } else { None };
+    let key = if is_update { client.update_cluster(&args, false).await? } else { None };
     out::progress("Swarm updated.")?;
     if args.autolock.is_some() {
         lock::finish_update(&client, key).await?;

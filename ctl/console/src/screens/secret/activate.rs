@@ -38,7 +38,7 @@ enum Intent {
 }
 
 #[derive(Template)]
-#[template(path = "value/version.html")]
+#[template(path = "secret/version.html")]
 struct VersionPage<'a> {
     target: Target,
     title: String,
@@ -84,8 +84,8 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
         }
     }
     let (reference, version) = (form.target.name.clone(), form.version.to_string());
-    let request = v1::ActivateValuesRequest {
-        values: vec![v1::ActivateValue { reference, version }],
+    let request = v1::ActivateSecretsRequest {
+        values: vec![v1::ActivateSecret { reference, version }],
         canary: form.canaries.unwrap_or(0).into(),
     };
     call_for!(cluster, form.target.kind, activate(request)).map(drop)

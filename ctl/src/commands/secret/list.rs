@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, labels_cell, shown};
-use crate::{clock, human, natural};
+use crate::{clock, human, natural_order};
 
 const SECRET_COLUMNS: &[Column] = &[
     ID_COLUMN.optional(),
@@ -42,7 +42,7 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut found = Client::connect(host).await?.list_secrets(class, filters).await?;
-    found.sort_by(|a, b| natural::compare(&a.spec().name, &b.spec().name));
+    found.sort_by(|a, b| natural_order::compare(&a.spec().name, &b.spec().name));
     listing(class, found, clock::now_ns()).print(&format)
 }
 
@@ -95,7 +95,7 @@ mod tests {
             ),
         ] {
             let (id, updated_at) = ("i".to_owned(), at + 13_000_000_000);
-            let spec = Some(v1::ValueSpec { name: "n".to_owned(), ..Default::default() });
+            let spec = Some(v1::SecretSpec { name: "n".to_owned(), ..Default::default() });
             let holders = vec![Holder {
                 version: 3,
                 service: "web".to_owned(),

@@ -33,7 +33,7 @@ pub(super) struct RevealForm {
 }
 
 #[derive(Template)]
-#[template(path = "value/reveal.html")]
+#[template(path = "secret/reveal.html")]
 struct RevealPage {
     target: Target,
     number: u32,

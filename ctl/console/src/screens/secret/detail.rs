@@ -29,7 +29,7 @@ const HOLDERS_NAMED_MAX: usize = 2;
 const HOLDERS_LISTED_MAX: usize = 1_000;
 
 #[derive(Template)]
-#[template(path = "value/detail.html")]
+#[template(path = "secret/detail.html")]
 struct DetailPage<'a> {
     target: &'a Target,
     live: LiveParts<'a>,
@@ -49,7 +49,7 @@ struct LiveParts<'a> {
 }
 
 #[derive(Template)]
-#[template(path = "value/heading.html")]
+#[template(path = "secret/heading.html")]
 struct Heading<'a> {
     target: &'a Target,
     value: &'a v1::Value,
@@ -58,7 +58,7 @@ struct Heading<'a> {
 }
 
 #[derive(Template)]
-#[template(path = "value/versions.html")]
+#[template(path = "secret/versions.html")]
 struct Versions<'a> {
     target: &'a Target,
     value: &'a v1::Value,
@@ -74,7 +74,7 @@ struct VersionRow {
 }
 
 #[derive(Template)]
-#[template(path = "value/facts.html")]
+#[template(path = "secret/facts.html")]
 struct Facts<'a> {
     target: &'a Target,
     value: &'a v1::Value,

@@ -27,7 +27,7 @@ const SECRET_LS_HELP: &str = "The filter 'expires=30d' or 'expires=DATE' lists s
 const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer swarm update --keep-deleted'.\n\n";
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ValueCommand {
+pub(crate) enum SharedCommand {
     /// Create a secret from a file or standard input
     #[command(
         override_usage = "coffer secret create [OPTIONS] SECRET [file|-]\n       \

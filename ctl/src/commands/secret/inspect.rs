@@ -6,9 +6,9 @@ use coffer_proto::v1;
 use coffer_service_spec::objects;
 use serde_json::{Value, json};
 
-use super::{VersionedError, expiry, holders, schedule};
+use super::{SecretError, expiry, holders, schedule};
 use crate::client::Client;
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
@@ -23,12 +23,12 @@ pub(super) async fn inspect(
     references: &[String],
 ) -> Result<(), Failure> {
     if pretty && format.is_some() {
-        return Err(VersionedError::PrettyAndFormat.into());
+        return Err(SecretError::PrettyAndFormat.into());
     }
     let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
-        each::find(references, async |reference| client.inspect_secret(class, reference).await)
+        for_each::find(references, async |reference| client.inspect_secret(class, reference).await)
             .await;
     out::text(if pretty {
         found.iter().map(|found| pretty_text(class, found)).collect::<Vec<_>>().join("\n")
@@ -100,7 +100,7 @@ mod tests {
         let at = 1_795_206_672_518_797_996;
         let labels: Labels =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let spec = Some(v1::ValueSpec { name: "n".to_owned(), labels, ..Default::default() });
+        let spec = Some(v1::SecretSpec { name: "n".to_owned(), labels, ..Default::default() });
         let (id, data) = ("i".to_owned(), b"a = 1\n".to_vec());
         v1::Value {
             id,

@@ -27,7 +27,7 @@ pub(super) struct RoundForm {
 }
 
 #[derive(Template)]
-#[template(path = "value/rotate.html")]
+#[template(path = "secret/rotate.html")]
 struct RotatePage<'a> {
     target: Target,
     value: &'a v1::Value,
@@ -132,7 +132,7 @@ async fn rotate(
     };
     // After a double click, the value is already current. The request ID handles that case.
     let is_form_current = version.expected == value.version_index;
-    let request = v1::RotateValuesRequest {
+    let request = v1::RotateSecretsRequest {
         versions: vec![version],
         keep_pending: form.delivery != Delivery::Now,
         label: String::new(),

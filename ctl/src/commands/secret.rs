@@ -26,7 +26,7 @@ use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
 use self::schedule::NewSchedule;
-use crate::args::{CreateArgs, ListArgs, ValueCommand};
+use crate::args::{CreateArgs, ListArgs, SharedCommand};
 use crate::client::{Client, CreateOptions};
 use crate::exit::Failure;
 use crate::host::Host;
@@ -35,7 +35,7 @@ use crate::{folder, out};
 
 /// A client-side error from a secret or config command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum VersionedError {
+pub(crate) enum SecretError {
     #[error("cannot supply extra formatting options to the pretty template")]
     PrettyAndFormat,
     #[error("expected one {0} and its file, or NAME=FILE for each {0} to rotate")]
@@ -71,43 +71,43 @@ pub(crate) enum VersionedError {
 }
 
 /// Runs a secret or config subcommand.
-pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Result<(), Failure> {
+pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Result<(), Failure> {
     match command {
-        ValueCommand::Create(args) => create(host, class, args).await,
-        ValueCommand::Ls { deleted: true, prefix, mut filters, list, read } => {
+        SharedCommand::Create(args) => create(host, class, args).await,
+        SharedCommand::Ls { deleted: true, prefix, mut filters, list, read } => {
             filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
             trash::list(&host.reading(read), class, filters, &list).await
         }
-        ValueCommand::Ls { deleted: false, prefix, mut filters, list, read } => {
+        SharedCommand::Ls { deleted: false, prefix, mut filters, list, read } => {
             filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
             list::list(&host.reading(read), class, filters, &list).await
         }
-        ValueCommand::Inspect { pretty, format, read, references } => {
+        SharedCommand::Inspect { pretty, format, read, references } => {
             let host = &host.reading(read);
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
-        ValueCommand::Rm { purge: true, references } if class.is_secret() => {
+        SharedCommand::Rm { purge: true, references } if class.is_secret() => {
             trash::purge(host, &references).await
         }
-        ValueCommand::Rm { references, .. } => change::remove(host, class, &references).await,
-        ValueCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
-        ValueCommand::Rotate(args) => rotate::rotate(host, class, args).await,
-        ValueCommand::Edit { reference } => edit::edit(host, class, &reference).await,
-        ValueCommand::Activate { targets, canary, detach, timeout } => {
+        SharedCommand::Rm { references, .. } => change::remove(host, class, &references).await,
+        SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
+        SharedCommand::Rotate(args) => rotate::rotate(host, class, args).await,
+        SharedCommand::Edit { reference } => edit::edit(host, class, &reference).await,
+        SharedCommand::Activate { targets, canary, detach, timeout } => {
             change::activate(host, class, &targets, canary, (!detach).then_some(timeout)).await
         }
-        ValueCommand::Rollback { wait, timeout, references } => {
+        SharedCommand::Rollback { wait, timeout, references } => {
             Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await
         }
-        ValueCommand::Versions { quiet, format, read, reference } => {
+        SharedCommand::Versions { quiet, format, read, reference } => {
             let host = &host.reading(read);
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await
         }
-        ValueCommand::Destroy { version, force, yes, reference } => {
+        SharedCommand::Destroy { version, force, yes, reference } => {
             let sure = DestroyOptions { yes: yes || force, force };
             change::destroy(host, class, &reference, version, sure).await
         }
-        ValueCommand::Update(args) => change::update(host, class, args).await,
+        SharedCommand::Update(args) => change::update(host, class, args).await,
     }
 }
 
@@ -167,9 +167,9 @@ fn read_values(
 }
 
 /// Generates a random password. Fails for configs, because `config inspect` would reveal it.
-fn generate(class: Class, length: usize) -> Result<Plaintext, VersionedError> {
+fn generate(class: Class, length: usize) -> Result<Plaintext, SecretError> {
     match class {
         Class::Secret => Ok(Plaintext::generated(length)),
-        Class::Config => Err(VersionedError::GeneratedConfig),
+        Class::Config => Err(SecretError::GeneratedConfig),
     }
 }

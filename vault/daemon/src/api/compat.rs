@@ -57,7 +57,7 @@ const VAULT: Adapter = Adapter {
 };
 
 /// The server for Vault's API, shared by the socket and the API port.
-pub(super) struct VaultServer {
+pub(super) struct CompatServer {
     daemon: Arc<Daemon>,
     adapter: Adapter,
     calls: Gate<Dispatch>,
@@ -65,7 +65,7 @@ pub(super) struct VaultServer {
     responses: Quotas,
 }
 
-impl VaultServer {
+impl CompatServer {
     pub(super) fn new(daemon: &Arc<Daemon>) -> Arc<Self> {
         Self::with_adapter(daemon, VAULT)
     }

@@ -9,10 +9,10 @@ use coffer_proto::v1::{self, RotationStatus};
 use tokio::time::{Instant, sleep};
 
 use super::wait::{self, CHECK_FIRST, CHECK_MAX, Goal, PROGRESS_DELAY};
-use super::{VersionedError, rotate};
+use super::{SecretError, rotate};
 use crate::args::RotateArgs;
 use crate::client::{CallError, Client, RejectionKind};
-use crate::commands::each;
+use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
@@ -37,10 +37,10 @@ enum RoundError {
 
 pub(super) async fn cancel(host: &Host, class: Class, names: &[String]) -> Result<(), Failure> {
     if !class.is_secret() {
-        return Err(VersionedError::ScheduledConfig.into());
+        return Err(SecretError::ScheduledConfig.into());
     }
     let client = Client::connect(host).await?;
-    each::print_done(names, async |name| client.cancel_round(name).await).await
+    for_each::print_done(names, async |name| client.cancel_round(name).await).await
 }
 
 /// Handles `--generate` if a named secret has a schedule, and returns whether one does. Storing a

@@ -1,7 +1,7 @@
 //! Handles the trailing newline that `echo` adds. The newline would become part of a password, so
 //! the CLI either trims it or prints a warning.
 
-use super::VersionedError;
+use super::SecretError;
 use crate::out;
 use crate::plaintext::Plaintext;
 
@@ -10,13 +10,13 @@ use crate::plaintext::Plaintext;
 pub(super) fn trim_or_warn(
     values: &mut [(String, Plaintext)],
     is_trimmed: bool,
-) -> Result<(), VersionedError> {
+) -> Result<(), SecretError> {
     let is_alone = values.len() == 1;
     for (name, value) in values {
         if is_trimmed {
             value.trim_newline();
             if value.size_bytes() == 0 {
-                return Err(VersionedError::OnlyNewline(name.clone()));
+                return Err(SecretError::OnlyNewline(name.clone()));
             }
         } else if value.looks_like_echo() {
             let whose = if is_alone { String::new() } else { format!(" of {name}") };
