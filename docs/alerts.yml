@@ -23,20 +23,20 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The manager on {{ $labels.instance }} was removed or left out of a forced new cluster"
-          description: "Run coffer swarm leave --force on that node, then rejoin it. Never force a second cluster."
+          description: "Run coffer cluster leave --force on that node, then rejoin it. Never force a second cluster."
       - alert: CofferRootStolen
         expr: coffer_forged_certificates_total > 0
         labels: { severity: page }
         annotations:
           summary: "The root CA key has leaked: {{ $labels.instance }} received a certificate that no manager issued"
-          description: "Run coffer swarm ca --rotate --compromised. The daemon's log identifies the node in the certificate."
+          description: "Run coffer cluster ca --rotate --compromised. The daemon's log identifies the node in the certificate."
       - alert: CofferLocked
         expr: coffer_locked == 1
         for: 2m
         labels: { severity: page }
         annotations:
           summary: "The manager on {{ $labels.instance }} is locked"
-          description: "Run coffer swarm unlock on that node and enter the unlock key."
+          description: "Run coffer cluster unlock on that node and enter the unlock key."
       - alert: CofferWouldStayLocked
         expr: coffer_would_stay_locked == 1
         for: 10m
@@ -110,7 +110,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The root certificate expires in {{ $value | humanizeDuration }}"
-          description: "Rotate it with coffer swarm ca --rotate."
+          description: "Rotate it with coffer cluster ca --rotate."
       - alert: CofferSecretsExpiring
         expr: coffer_secrets_expiring > 0
         for: 5m

@@ -53,7 +53,7 @@ elif systemctl --quiet is-active coffer.service; then
 		echo "coffer: the new cofferd did not become ready: see journalctl -u coffer" >&2
 	if coffer status --format json 2>/dev/null | grep -q '"Locked": *true'; then
 		echo "coffer: this manager is now locked. Unless it unlocks automatically, run
-        'coffer swarm unlock' before you upgrade the next one." >&2
+        'coffer cluster unlock' before you upgrade the next one." >&2
 	fi
 fi
 

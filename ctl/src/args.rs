@@ -100,8 +100,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Manage the swarm (this node's cluster)
-    #[command(subcommand, visible_alias = "cluster")]
+    /// Manage this node's cluster (alias: swarm)
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// The same as 'coffer cluster', with Docker's wording
+    #[command(subcommand, hide = true)]
     Swarm(ClusterCommand),
     /// Manage secrets
     #[command(subcommand)]
@@ -225,8 +228,8 @@ pub(crate) enum Shell {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Initialize a swarm with this node as its first manager
-    #[command(after_help = "Example:\n  coffer swarm init --advertise-addr 10.0.0.1")]
+    /// Initialize a cluster with this node as its first manager
+    #[command(after_help = "Example:\n  coffer cluster init --advertise-addr 10.0.0.1")]
     Init {
         /// Address advertised to other nodes (IP or IP:PORT)
         #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
@@ -252,30 +255,32 @@ pub(crate) enum ClusterCommand {
         #[arg(conflicts_with = "force_new_cluster")]
         external_ca: Vec<ExternalCa>,
     },
-    /// Join a swarm as a node
-    #[command(after_help = "Example:\n  coffer swarm join --token SWMTKN-1-... 10.0.0.1:2377")]
+    /// Join a cluster as a node
+    #[command(after_help = "Example:\n  coffer cluster join --token SWMTKN-1-... 10.0.0.1:2377")]
     Join(JoinArgs),
     /// Show, rotate or create join tokens
-    #[command(after_help = "Examples:\n  coffer swarm join-token worker\n  \
-                      coffer swarm join-token create --role manager --ttl 1h --uses 2")]
+    #[command(after_help = "Examples:\n  coffer cluster join-token worker\n  \
+                      coffer cluster join-token create --role manager --ttl 1h --uses 2")]
     JoinToken(JoinTokenArgs),
-    /// Leave the swarm
+    /// Leave the cluster
     #[command(
-        after_help = "Stops this node's tasks, empties its volumes (even those that containers are using) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer swarm leave --force"
+        after_help = "Stops this node's tasks, empties its volumes (even those that containers are using) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
     )]
     Leave {
         /// Leave even if this node is a manager
         #[arg(short, long)]
         force: bool,
     },
-    /// Update swarm-wide settings
+    /// Update cluster-wide settings
     #[command(arg_required_else_help = true)]
-    #[command(after_help = "Examples:\n  coffer swarm update --autolock=true\n  \
-                      coffer swarm update --api-addr 0.0.0.0:2376\n  \
-                      coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
+    #[command(after_help = "Examples:\n  coffer cluster update --autolock=true\n  \
+                      coffer cluster update --api-addr 0.0.0.0:2376\n  \
+                      coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
     Update(UpdateClusterArgs),
     /// Show the API port's settings, and where each manager listens
-    #[command(after_help = "Examples:\n  coffer swarm api\n  coffer swarm api --ca > api-ca.pem")]
+    #[command(
+        after_help = "Examples:\n  coffer cluster api\n  coffer cluster api --ca > api-ca.pem"
+    )]
     Api {
         /// Only display the CA certificate that HTTPS clients of the port must trust
         #[arg(long, conflicts_with = "format")]
@@ -285,11 +290,11 @@ pub(crate) enum ClusterCommand {
     },
     /// Show the cluster's time, set it back after the clocks were wrong, or end a hold
     #[command(
-        after_help = "After a jump in time or an outage of more than a day, scheduled rotations and deletions by age are on hold for 24 hours.\n\nExamples:\n  coffer swarm time\n  coffer swarm time --set-back"
+        after_help = "After a jump in time or an outage of more than a day, scheduled rotations and deletions by age are on hold for 24 hours.\n\nExamples:\n  coffer cluster time\n  coffer cluster time --set-back"
     )]
     Time(TimeArgs),
     /// Show the unlock key, and activate it if it is pending
-    #[command(after_help = "Example:\n  coffer swarm unlock-key --rotate")]
+    #[command(after_help = "Example:\n  coffer cluster unlock-key --rotate")]
     UnlockKey {
         /// Only display the key
         #[arg(short, long)]
@@ -302,17 +307,17 @@ pub(crate) enum ClusterCommand {
     },
     /// Unlock this manager
     #[command(
-        after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer swarm unlock"
+        after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer cluster unlock"
     )]
     Unlock,
     /// Manage the root CA and list its certificates
     #[command(
-        after_help = "Examples:\n  coffer swarm ca > root.pem\n  coffer swarm ca --rotate\n  \
-                      coffer swarm ca log --verify\n  coffer swarm ca crl > crl.pem"
+        after_help = "Examples:\n  coffer cluster ca > root.pem\n  coffer cluster ca --rotate\n  \
+                      coffer cluster ca log --verify\n  coffer cluster ca crl > crl.pem"
     )]
     Ca(CaArgs),
     /// Rotate the data key and re-encrypt all values
-    #[command(after_help = "Example:\n  coffer swarm rotate-keys")]
+    #[command(after_help = "Example:\n  coffer cluster rotate-keys")]
     RotateKeys {
         /// Exit immediately instead of waiting for the rotation to finish
         #[arg(short, long)]
@@ -448,6 +453,7 @@ pub(crate) fn command() -> clap::Command {
     let command = command.mut_subcommand("config", secret::reword_for_configs);
     let command = command.mut_subcommand("service", unsupported::add_service_flags);
     let command = command.mut_subcommand("service", service::hide_update_defaults);
+    let command = command.mut_subcommand("cluster", unsupported::add_cluster_flags);
     let command = command.mut_subcommand("swarm", unsupported::add_cluster_flags);
     command.mut_subcommand("stack", unsupported::add_stack_flags)
 }
@@ -477,7 +483,7 @@ pub(crate) fn parse(
     Ok((cli.command, HostSelection::new(flag_source(&matches, "host", cli.host), context)))
 }
 
-/// The arguments of `coffer swarm time`.
+/// The arguments of `coffer cluster time`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TimeArgs {
     /// Set the cluster's time back to the managers' clocks, after listing the credentials that will

@@ -262,7 +262,7 @@ impl Client {
         Ok(ResponseStream::new(&self.host, stream, true, |answer| key_status(answer.status)))
     }
 
-    /// Updates the swarm's settings, including autolock. If this turns autolock on, returns the
+    /// Updates the cluster's settings, including autolock. If this turns autolock on, returns the
     /// new, pending unlock key. A dry run only checks whether the change would be rejected.
     pub(crate) async fn update_cluster(
         &self,

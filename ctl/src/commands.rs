@@ -47,6 +47,7 @@ use crate::args::{
     SecretCommand, ServiceCommand,
 };
 use crate::commands::tasks::TaskScope;
+use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
 use crate::out;
@@ -56,7 +57,8 @@ pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), 
     let is_local = is_local_only(&command);
     let host = || if is_local { choice.local_host() } else { choice.host() };
     match command {
-        Command::Swarm(command) => cluster_command(&host()?, command).await,
+        Command::Cluster(command) => cluster_command(&host()?, Dialect::Coffer, command).await,
+        Command::Swarm(command) => cluster_command(&host()?, Dialect::Docker, command).await,
         Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
         Command::Secret(SecretCommand::Shared(command)) => {
             Box::pin(secret::run(&host()?, Class::Secret, *command)).await
@@ -112,7 +114,9 @@ fn is_local_only(command: &Command) -> bool {
     use ClusterCommand::{Init, Join, Leave, Unlock};
     matches!(
         command,
-        Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock) | Command::Backup(_)
+        Command::Cluster(Init { .. } | Join(_) | Leave { .. } | Unlock)
+            | Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock)
+            | Command::Backup(_)
     )
 }
 
@@ -128,7 +132,11 @@ async fn login_command(choice: &HostSelection, command: LoginCommand) -> Result<
     }
 }
 
-async fn cluster_command(host: &Host, command: ClusterCommand) -> Result<(), Failure> {
+async fn cluster_command(
+    host: &Host,
+    dialect: Dialect,
+    command: ClusterCommand,
+) -> Result<(), Failure> {
     match command {
         ClusterCommand::Init {
             advertise_addr,
@@ -138,19 +146,23 @@ async fn cluster_command(host: &Host, command: ClusterCommand) -> Result<(), Fai
             external_ca,
             settings,
             ..
-        } => cluster::init(host, advertise_addr, autolock, volumes, &settings, external_ca).await,
-        ClusterCommand::Init { yes, .. } => cluster::force_new_cluster(host, yes).await,
-        ClusterCommand::Join(args) => cluster::join(host, args).await,
-        ClusterCommand::Leave { force } => cluster::leave(host, force).await,
+        } => {
+            cluster::init(host, dialect, advertise_addr, autolock, volumes, &settings, external_ca)
+                .await
+        }
+        ClusterCommand::Init { yes, .. } => cluster::force_new_cluster(host, dialect, yes).await,
+        ClusterCommand::Join(args) => cluster::join(host, dialect, args).await,
+        ClusterCommand::Leave { force } => cluster::leave(host, dialect, force).await,
         ClusterCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
             token::run(host, command).await
         }
         ClusterCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, format, .. }) => {
-            cluster::join_token(host, &role.unwrap_or_default(), rotate, quiet, format).await
+            cluster::join_token(host, dialect, &role.unwrap_or_default(), rotate, quiet, format)
+                .await
         }
-        ClusterCommand::Update(args) => cluster::update(host, args).await,
+        ClusterCommand::Update(args) => cluster::update(host, dialect, args).await,
         ClusterCommand::UnlockKey { quiet, rotate, format } => {
-            lock::unlock_key(host, rotate, quiet, format).await
+            lock::unlock_key(host, dialect, rotate, quiet, format).await
         }
         ClusterCommand::Api { ca, format } => api_port::show(host, ca, format).await,
         ClusterCommand::Time(args) => time::run(host, args).await,

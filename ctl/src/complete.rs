@@ -125,6 +125,7 @@ mod tests {
             ("secret ", "rotate"),
             ("secret create --t", "--template-driver"),
             ("service create --update-order ", "start-first"),
+            ("cluster ca ", "log"),
             ("swarm ca ", "log"),
         ] {
             let Completion::Words(words) = of(line) else { panic!("coffer {line}") };

@@ -9,6 +9,7 @@ mod commands;
 mod complete;
 mod compose;
 mod context;
+mod dialect;
 mod environment;
 mod exit;
 mod filter;

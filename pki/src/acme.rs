@@ -1,7 +1,7 @@
 //! Parses and verifies the requests of ACME clients (RFC 8555). `coffer_core::acme` decides what
 //! they may do.
 
-mod jwk;
+mod account_key;
 mod jws;
 mod nonce;
 mod payload;
@@ -9,7 +9,7 @@ mod problem;
 
 use serde_json::{Map, Value};
 
-pub use jwk::{AccountKey, Algorithm};
+pub use account_key::{AccountKey, Algorithm};
 pub use jws::{Binding, Jws, REQUEST_BYTES_MAX, Sender};
 pub use nonce::Nonce;
 pub use payload::{Identifier, NewOrder, Operation, certificate_id};

@@ -28,6 +28,7 @@ pub mod external;
 pub mod identity;
 pub mod import;
 pub mod issued;
+mod jwk;
 pub mod jwt;
 pub mod key;
 pub mod leaf;

@@ -27,7 +27,7 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
         let joined = join(node, first, &token);
         // On a busy machine, the join may time out and finish in the background.
         if !joined.stderr.contains("Timeout was reached before node joined.") {
-            assert_eq!(joined.word(), "This node joined a swarm as a manager.");
+            assert_eq!(joined.word(), "This node joined a cluster as a manager.");
         }
     }
     wait_until("all managers are voters", || voters(first) == nodes.len());
@@ -37,13 +37,13 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
 /// Returns the default join token for a role.
 #[track_caller]
 pub fn token(node: &Node, role: &str) -> String {
-    node.coffer(&["swarm", "join-token", "-q", role]).word()
+    node.coffer(&["cluster", "join-token", "-q", role]).word()
 }
 
 /// Joins `node` to the cluster through `other`.
 pub fn join(node: &Node, other: &Node, token: &str) -> Run {
     let address = other.address().expect("the node should have an address");
-    node.coffer(&["swarm", "join", "--token", token, address])
+    node.coffer(&["cluster", "join", "--token", token, address])
 }
 
 /// Joins a running node as a worker, waits until it is ready, and returns its ID.

@@ -7,7 +7,7 @@ pub use crate::vault_api::{Client, Connection, Reply, token};
 /// Makes every manager serve Consul's API over plain HTTP, and returns an admin's client.
 #[track_caller]
 pub fn enable(node: &Node) -> Client {
-    let run = node.coffer(&["swarm", "update", "--consul-addr", "http://8500"]);
+    let run = node.coffer(&["cluster", "update", "--consul-addr", "http://8500"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     with_role(node, &format!("admin-{}", random_name()), "admin", "*")
 }

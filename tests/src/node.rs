@@ -234,7 +234,7 @@ impl Node {
     #[track_caller]
     pub fn start_cluster(&self) -> Daemon<'_> {
         let daemon = self.start();
-        self.coffer(&["swarm", "init"]).assert_ok();
+        self.coffer(&["cluster", "init"]).assert_ok();
         daemon
     }
 

@@ -34,9 +34,9 @@ impl StolenRoot {
         }
         let [public, private] =
             files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
-        let rotated = ["swarm", "ca", "--rotate", "--ca-cert", public, "--ca-key", private];
+        let rotated = ["cluster", "ca", "--rotate", "--ca-cert", public, "--ca-key", private];
         assert_eq!(node.coffer(&rotated).code, Some(0));
-        assert_eq!(node.coffer(&["swarm", "ca"]).assert_ok(), certificate);
+        assert_eq!(node.coffer(&["cluster", "ca"]).assert_ok(), certificate);
         Self { key, certificate }
     }
 

@@ -12,7 +12,7 @@ use trust::TrustCommand;
 /// A walkthrough for new users, shown below the list of commands.
 pub(super) const GUIDE: &str = "To let a colleague read the secrets whose names start with 'shop-':
   1. Enable remote access (needed only once). On any manager, run:
-       coffer swarm update --api-addr 0.0.0.0:2376
+       coffer cluster update --api-addr 0.0.0.0:2376
   2. Invite her:
        coffer access invite alice --role reader --names 'shop-*'
   3. Send Alice the login line that it prints. She logs in with her SSH key:

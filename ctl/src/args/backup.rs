@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use coffer_core::time::parse_lifetime;
+use coffer_core::time::parse_duration_secs;
 
 use super::JsonArgs;
 use super::external::{ExternalCa, parse_external};
@@ -102,7 +102,7 @@ pub(crate) struct SaveBackupArgs {
     pub(crate) file: PathBuf,
 }
 
-/// Settings shared by `swarm init` and `swarm update`.
+/// Settings shared by `cluster init` and `cluster update`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct ClusterSettingsArgs {
     /// Validity period for new node certificates, such as 12h or 90d (initially 90d). Requires root
@@ -150,7 +150,7 @@ impl ClusterSettingsArgs {
     }
 }
 
-/// Changes to swarm-wide settings. Omitted settings keep their values.
+/// Changes to cluster-wide settings. Omitted settings keep their values.
 #[derive(Debug, Args)]
 pub(crate) struct UpdateClusterArgs {
     /// Require the unlock key whenever a manager restarts
@@ -200,10 +200,7 @@ pub(crate) struct TimeError;
 
 /// Parses a duration such as `6h` into seconds.
 pub(super) fn parse_time(text: &str) -> Result<u64, TimeError> {
-    if text == "0" {
-        return Ok(0);
-    }
-    parse_lifetime(text).ok_or(TimeError)
+    parse_duration_secs(text).ok_or(TimeError)
 }
 
 #[cfg(test)]
@@ -217,6 +214,7 @@ mod tests {
             ("90s", Ok(90)),
             ("30m", Ok(1_800)),
             ("6h", Ok(21_600)),
+            ("1h30m", Ok(5_400)),
             ("1d", Ok(86_400)),
             ("6", Err(TimeError)),
             ("h", Err(TimeError)),

@@ -1,10 +1,10 @@
-//! Arguments for `coffer swarm ca`.
+//! Arguments for `coffer cluster ca`.
 
 use clap::{Args, Subcommand};
 
 use super::{JsonArgs, ListArgs, RootArgs};
 
-/// Arguments for `coffer swarm ca`, which prints the root certificate by default.
+/// Arguments for `coffer cluster ca`, which prints the root certificate by default.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct CaArgs {
@@ -18,17 +18,17 @@ pub(crate) struct CaArgs {
 pub(crate) enum CaCommand {
     /// List issued certificates, or verify the issuance log
     #[command(
-        after_help = "Lists certificates oldest first. Each entry includes a digest of all earlier\nentries. --verify checks as much of that chain as this manager has, and exits\nwith 1 if it is broken.\n\nExamples:\n  coffer swarm ca log -n 20\n  coffer swarm ca log --verify"
+        after_help = "Lists certificates oldest first. Each entry includes a digest of all earlier\nentries. --verify checks as much of that chain as this manager has, and exits\nwith 1 if it is broken.\n\nExamples:\n  coffer cluster ca log -n 20\n  coffer cluster ca log --verify"
     )]
     Log(CaLogArgs),
     /// Print the certificate revocation list (CRL) as PEM
     #[command(
-        after_help = "The CRL is signed by the root CA and is valid for one week. It is meant for\nexternal systems that trust this root; nodes use the swarm's records instead.\n\nExample:\n  coffer swarm ca crl > crl.pem"
+        after_help = "The CRL is signed by the root CA and is valid for one week. It is meant for\nexternal systems that trust this root; nodes use the swarm's records instead.\n\nExample:\n  coffer cluster ca crl > crl.pem"
     )]
     Crl(JsonArgs),
     /// Print all trusted root certificates as PEM
     #[command(
-        after_help = "The bundle is meant for external systems that trust this swarm's nodes. Refresh\nit regularly, because a rotation starts by adding a second root to it.\n\nExample:\n  coffer swarm ca bundle > roots.pem"
+        after_help = "The bundle is meant for external systems that trust this swarm's nodes. Refresh\nit regularly, because a rotation starts by adding a second root to it.\n\nExample:\n  coffer cluster ca bundle > roots.pem"
     )]
     Bundle(JsonArgs),
 }

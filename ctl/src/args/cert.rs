@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use coffer_core::time::parse_duration_secs;
 use coffer_pki::workload::{KeyType, Reason};
 
-use super::{FilterArgs, JsonArgs, ListArgs, parse_duration};
+use super::{FilterArgs, JsonArgs, ListArgs};
 pub(crate) use acme::{AcmeCommand, CreateAcmeKeyArgs};
 pub(crate) use authority::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs};
 pub(crate) use profile::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
@@ -20,7 +21,7 @@ pub(super) const GUIDE: &str = "Give a service a certificate that renews itself,
     Issue one by hand:\n  \
     coffer cert profile create shop --dns .shop.example\n  \
     coffer cert issue --profile shop -o tls www.shop.example\n\n\
-    Nodes have a separate CA; see 'coffer swarm ca'.";
+    Nodes have a separate CA; see 'coffer cluster ca'.";
 
 const USAGES: [&str; 3] = ["server", "client", "both"];
 
@@ -180,8 +181,7 @@ pub(crate) struct CertRequestArgs {
 
 /// Parses a duration into seconds. It rounds up, because zero selects a profile's default.
 fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
-    let ns = parse_duration(text).map_err(|_| "expected a duration such as 24h or 30d")?;
-    Ok(ns.div_ceil(1_000_000_000))
+    parse_duration_secs(text).ok_or("expected a duration such as 24h or 30d")
 }
 
 fn key_types() -> impl TypedValueParser<Value = KeyType> {

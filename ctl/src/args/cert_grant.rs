@@ -4,6 +4,7 @@ use clap::Args;
 use coffer_core::service::{
     CertificateAddress, CertificateGrant, CertificateGrantError, Signal, SignalError, Word,
 };
+use coffer_core::time::format_duration;
 
 use super::duration;
 use crate::grant::parse_mode;
@@ -178,12 +179,7 @@ fn fields(grant: &CertificateGrant) -> Vec<String> {
     all.extend(grant.dns.iter().map(|name| format!("dns={name}")));
     all.extend(grant.addresses.iter().map(|address| format!("ip={address}")));
     all.extend(grant.usage.map(|usage| format!("use={}", usage.word())));
-    all.extend(grant.ttl_secs.map(|secs| {
-        let unit =
-            [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter().find(|one| secs % one.0 == 0);
-        let (length, unit) = unit.unwrap_or((1, 's'));
-        format!("ttl={}{unit}", secs / length)
-    }));
+    all.extend(grant.ttl_secs.map(|secs| format!("ttl={}", format_duration(secs))));
     all.extend([format!("key={}", grant.key_type.word()), format!("per={}", grant.per.word())]);
     all.extend(grant.uid.map(|uid| format!("uid={uid}")));
     all.extend(grant.gid.map(|gid| format!("gid={gid}")));

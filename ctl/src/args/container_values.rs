@@ -26,7 +26,7 @@ pub(crate) enum ValueError {
     PathMissing,
     #[error("'{field}' only applies to mounts of type {kind}")]
     OtherKind { field: String, kind: &'static str },
-    #[error("this swarm has no routing mesh: use mode=host to publish the port on each node")]
+    #[error("this cluster has no routing mesh: use mode=host to publish the port on each node")]
     Ingress,
     #[error("expected [PUBLISHED:]TARGET[/PROTOCOL], as in 8080:80 or 53:53/udp")]
     Port,

@@ -2,38 +2,9 @@
 
 use super::ParseArgError;
 
-/// Units and their lengths in nanoseconds. Longer names come first so that `ms` is not parsed as
-/// minutes.
-const UNITS: [(&str, u64); 7] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-    ("d", 86_400_000_000_000),
-];
-
 /// Parses `1m30s`, `500ms` or `0` into nanoseconds.
 pub(crate) fn parse(text: &str) -> Result<u64, ParseArgError> {
-    if text == "0" {
-        return Ok(0);
-    }
-    let (mut rest, mut total) = (text, 0_u64);
-    while !rest.is_empty() {
-        let end =
-            rest.find(|letter: char| !letter.is_ascii_digit()).ok_or(ParseArgError::Duration)?;
-        let (digits, behind) = rest.split_at(end);
-        let number: u64 = digits.parse().map_err(|_| ParseArgError::Duration)?;
-        let unit = UNITS.iter().find_map(|(name, ns)| Some((behind.strip_prefix(name)?, ns)));
-        let (behind, ns) = unit.ok_or(ParseArgError::Duration)?;
-        total = number
-            .checked_mul(*ns)
-            .and_then(|part| total.checked_add(part))
-            .ok_or(ParseArgError::Duration)?;
-        rest = behind;
-    }
-    if text.is_empty() { Err(ParseArgError::Duration) } else { Ok(total) }
+    coffer_core::time::parse_duration(text).ok_or(ParseArgError::Duration)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use coffer_core::secret::expiry::ExpiryTime;
-use coffer_core::time::{Timestamp, parse_lifetime};
+use coffer_core::time::{Timestamp, parse_duration_secs};
 
 /// The IDs of the flags, which configs do not support.
 pub(super) const FLAGS: [&str; 3] = ["expires", "max_age", "warn_before"];
@@ -45,6 +45,6 @@ fn parse_secs(text: &str, unset: &'static str) -> Result<u32, ExpiryArgError> {
     if text == unset {
         return Ok(0);
     }
-    let secs = parse_lifetime(text).and_then(|secs| u32::try_from(secs).ok());
+    let secs = parse_duration_secs(text).and_then(|secs| u32::try_from(secs).ok());
     secs.filter(|secs| *secs > 0).ok_or(ExpiryArgError::Duration(unset))
 }

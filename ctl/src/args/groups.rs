@@ -7,7 +7,7 @@ use crate::page::wrap;
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Vault", &["secret", "config", "cert", "volume", "exec", "run", "import", "export"]),
     ("Access", &["access", "audit", "login", "logout", "whoami", "can-i", "context"]),
-    ("Cluster", &["status", "console", "swarm", "node", "backup", "events", "webhook", "doctor"]),
+    ("Cluster", &["status", "console", "cluster", "node", "backup", "events", "webhook", "doctor"]),
     ("Service", &["service", "stack"]),
     ("Other", &["dev", "completion", "version"]),
 ];

@@ -1,8 +1,8 @@
-//! Arguments for `coffer swarm join`.
+//! Arguments for `coffer cluster join`.
 
 use clap::Args;
 
-/// Options for joining a swarm.
+/// Options for joining a cluster.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
     /// Join token, or '-' to read it from standard input

@@ -6,7 +6,7 @@ use super::{FilterArgs, ListArgs, ReadArgs, TaskListArgs, parse_time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List nodes in the swarm
+    /// List nodes in the cluster
     #[command(visible_alias = "list", after_help = "Example:\n  coffer node ls")]
     Ls {
         #[command(flatten)]
@@ -90,7 +90,7 @@ pub(crate) enum NodeCommand {
     /// Remove nodes that are down
     #[command(
         visible_alias = "remove",
-        after_help = "A removed node must join the swarm again to come back.\n\nExample:\n  coffer node rm host-2"
+        after_help = "A removed node must join the cluster again to come back.\n\nExample:\n  coffer node rm host-2"
     )]
     Rm {
         /// Remove the node even if it is not down

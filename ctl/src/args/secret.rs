@@ -24,7 +24,7 @@ const SECRET_EDIT_HELP: &str = "Requires the 'read' and 'write' permissions. The
 const SECRET_LS_HELP: &str = "The filter 'expires=30d' or 'expires=DATE' lists secrets that expire by then. It also accepts 'soon' (those that cause a warning), 'past', 'any' and 'never'.\n\n";
 
 /// The part of the `rm` help that does not apply to configs.
-const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer swarm update --keep-deleted'.\n\n";
+const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer cluster update --keep-deleted'.\n\n";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharedCommand {

@@ -1,4 +1,4 @@
-//! Arguments for `coffer swarm join-token`.
+//! Arguments for `coffer cluster join-token`.
 
 use std::num::NonZeroU32;
 
@@ -30,18 +30,18 @@ pub(crate) struct JoinTokenArgs {
 pub(crate) enum TokenCommand {
     /// Create a time- or use-limited join token (shown only once)
     #[command(
-        after_help = "Examples:\n  coffer swarm join-token create --role manager --ttl 1h --uses 1\n  \
-                      coffer swarm join-token create --role worker --ttl 0 -q"
+        after_help = "Examples:\n  coffer cluster join-token create --role manager --ttl 1h --uses 1\n  \
+                      coffer cluster join-token create --role worker --ttl 0 -q"
     )]
     Create(CreateTokenArgs),
     /// List tokens made with 'create'
     #[command(
         visible_alias = "list",
-        after_help = "Tokens remain listed for a week after they stop working.\n\nExample:\n  coffer swarm join-token ls"
+        after_help = "Tokens remain listed for a week after they stop working.\n\nExample:\n  coffer cluster join-token ls"
     )]
     Ls(ListArgs),
     /// Revoke tokens (nodes that already joined are not affected)
-    #[command(after_help = "Example:\n  coffer swarm join-token revoke 3k2j")]
+    #[command(after_help = "Example:\n  coffer cluster join-token revoke 3k2j")]
     Revoke {
         /// Token IDs or unique ID prefixes
         #[arg(value_name = "TOKEN", required = true)]

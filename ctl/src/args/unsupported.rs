@@ -61,7 +61,7 @@ pub(super) fn add_cluster_flags(swarm: Command) -> Command {
         &["dispatcher-heartbeat", "max-snapshots", "snapshot-interval"],
         "managers tune this automatically; omit the flag",
     )];
-    const NO_OVERLAY: &str = "this swarm has no overlay networks; omit the flag";
+    const NO_OVERLAY: &str = "this cluster has no overlay networks; omit the flag";
     const NODE_FLAGS: UnsupportedFlags = &[
         (&["data-path-addr"], NO_OVERLAY),
         (&["listen-addr"], "start cofferd with --listen-addr"),

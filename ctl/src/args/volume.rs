@@ -12,7 +12,7 @@ pub(crate) enum VolumeCommand {
     /// Create a volume of secrets that any container can mount
     ///
     /// The volume is created on all nodes. For Docker, enable the driver on each node with 'coffer
-    /// swarm init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts the
+    /// cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts the
     /// volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
     #[command(
         after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"

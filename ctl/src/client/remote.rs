@@ -34,7 +34,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time before TCP keepalives start. Routers drop idle connections within minutes.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
-const NETWORK_ADVICE: &str = "check the network, and that 'coffer swarm api' lists that manager as listening. If that manager is gone, ask an admin to run 'coffer access login-line' on another one. To use this machine's daemon, add '--context local'";
+const NETWORK_ADVICE: &str = "check the network, and that 'coffer cluster api' lists that manager as listening. If that manager is gone, ask an admin to run 'coffer access login-line' on another one. To use this machine's daemon, add '--context local'";
 const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the output of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'";
 
 /// A connection to a verified manager.

@@ -113,7 +113,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     ))?;
     if ["coffer://127.", "coffer://[::1]"].iter().any(|loopback| line.starts_with(loopback)) {
         out::line(
-            "This address is reachable only from this machine. To accept remote logins:\n    coffer swarm update --api-addr 0.0.0.0:2376",
+            "This address is reachable only from this machine. To accept remote logins:\n    coffer cluster update --api-addr 0.0.0.0:2376",
         )?;
     }
     let Some(binding) = binding else { return Ok(()) };

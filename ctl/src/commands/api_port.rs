@@ -1,4 +1,4 @@
-//! `coffer swarm api`: shows the API port's settings, where each manager listens, and its CA.
+//! `coffer cluster api`: shows the API port's settings, where each manager listens, and its CA.
 
 use coffer_proto::v1::{ApiPortManager, ApiPortResponse};
 use serde::Serialize;
@@ -96,7 +96,9 @@ pub(crate) async fn confirm(client: &Client) -> Result<(), Failure> {
         return Err(ClusterError::ApiPortFailed(failed.problem.clone()).into());
     }
     if listeners().any(|one| !one.addr.is_empty() || one.consul_url.starts_with("https:")) {
-        out::progress("\nTo get the CA that HTTPS clients must trust, run: coffer swarm api --ca")?;
+        out::progress(
+            "\nTo get the CA that HTTPS clients must trust, run: coffer cluster api --ca",
+        )?;
     }
     Ok(())
 }

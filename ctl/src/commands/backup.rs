@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::args::{BackupCommand, BackupKeyArgs, JsonArgs, SaveBackupArgs};
 use crate::client::{BackupHeader, Client, RestoreResult, SendError};
 use crate::commands::lock;
+use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::{self, os_error};
@@ -148,7 +149,13 @@ async fn restore(
     let restored = sent.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
-        lock::print_and_activate(&client, "\nThe unlock key has also been rotated. ", key).await?;
+        lock::print_and_activate(
+            &client,
+            Dialect::Coffer,
+            "\nThe unlock key has also been rotated. ",
+            key,
+        )
+        .await?;
         lock::wait_for_disks(&client, false).await?;
     }
     if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {
@@ -190,7 +197,7 @@ fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static st
 
 fn restored_text(restored: &RestoreResult) -> String {
     format!(
-        "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer swarm leave --force         (on each node)\n    coffer swarm join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
+        "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer cluster leave --force         (on each node)\n    coffer cluster join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
         lines(&restored.header),
         restored.recovery_epoch,

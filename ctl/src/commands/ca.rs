@@ -1,4 +1,4 @@
-//! `coffer swarm ca`: the root certificate, and the certificates it has issued and revoked.
+//! `coffer cluster ca`: the root certificate, and the certificates it has issued and revoked.
 
 use coffer_proto::v1::{Certificate, VerifyCertificateLogResponse};
 use data_encoding::HEXLOWER;
@@ -29,11 +29,11 @@ const COLUMNS: &[Column] = &[
 /// The error for a certificate log that fails verification.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the certificate log failed verification: {0}. Run 'coffer swarm ca log --verify' on the other managers too"
+    "the certificate log failed verification: {0}. Run 'coffer cluster ca log --verify' on the other managers too"
 )]
 pub(crate) struct ChainBroken(String);
 
-/// Runs a `swarm ca` subcommand. Without one, shows or rotates the root CA.
+/// Runs a `cluster ca` subcommand. Without one, shows or rotates the root CA.
 pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
     let Some(command) = args.command else {
         return root::run(host, args.root).await;
@@ -124,7 +124,7 @@ mod tests {
             (
                 report(0, "certificate 7 is missing"),
                 Err(
-                    "the certificate log failed verification: certificate 7 is missing. Run 'coffer swarm ca log --verify' on the other managers too",
+                    "the certificate log failed verification: certificate 7 is missing. Run 'coffer cluster ca log --verify' on the other managers too",
                 ),
             ),
         ] {

@@ -1,4 +1,4 @@
-//! `coffer swarm`: creating, joining, updating and leaving a cluster.
+//! `coffer cluster`: creating, joining, updating and leaving a cluster.
 
 use std::io::{IsTerminal, Read};
 
@@ -9,24 +9,25 @@ use crate::args::{ClusterSettingsArgs, ExternalCa, JoinArgs, JsonArgs, UpdateClu
 use crate::client::{Client, StatusResponse};
 use crate::commands::secret::confirm;
 use crate::commands::{api_port, lock, role_progress, root};
+use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
 
 /// Printed before the error when `init` succeeds but switching to the external CA fails.
-const CREATED_WITHOUT_EXTERNAL_CA: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
-/// The hint printed after Docker's `swarm init` output.
+const CREATED_WITHOUT_EXTERNAL_CA: &str = "The cluster was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer cluster ca --rotate --ca-cert FILE --external-ca SPEC";
+/// The hint printed after the output of `cluster init`.
 const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.";
 /// The maximum number of bytes read from standard input. A join token has only 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
-/// An error from a swarm command.
+/// An error from a `coffer cluster` command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClusterError {
     #[error("unknown role {0}")]
     UnknownRole(String),
     #[error(
-        "a join token is required: use the command printed by 'coffer swarm join-token manager'"
+        "a join token is required: use the command printed by 'coffer cluster join-token manager'"
     )]
     NoToken,
     #[error("the token on standard input is too long")]
@@ -35,7 +36,7 @@ pub(crate) enum ClusterError {
         "forcing a new cluster requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
     ConfirmationRequired,
-    #[error("nothing to update; see 'coffer swarm update --help'")]
+    #[error("nothing to update; see 'coffer cluster update --help'")]
     NoChange,
     #[error("invalid availability {0}: expected active, pause or drain")]
     Availability(String),
@@ -46,10 +47,10 @@ pub(crate) enum ClusterError {
     StillJoining,
     #[error("{0}")]
     Withheld(String),
-    #[error("the API port is off. Turn it on with: coffer swarm update --api-addr 0.0.0.0:2376")]
+    #[error("the API port is off. Turn it on with: coffer cluster update --api-addr 0.0.0.0:2376")]
     ApiPortOff,
     #[error(
-        "the setting was saved, but a manager cannot apply it: {0}. It keeps trying; check with 'coffer swarm api'"
+        "the setting was saved, but a manager cannot apply it: {0}. It keeps trying; check with 'coffer cluster api'"
     )]
     ApiPortFailed(String),
 }
@@ -57,6 +58,7 @@ pub(crate) enum ClusterError {
 /// Makes this node the first manager of a cluster.
 pub(crate) async fn init(
     host: &Host,
+    dialect: Dialect,
     advertise_addr: String,
     autolock: bool,
     volumes: bool,
@@ -67,14 +69,14 @@ pub(crate) async fn init(
     let client = Client::connect(host).await?;
     let (mut made, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
     if let Some(wanted) = rotation {
-        // Switch to the external CA. The swarm had to be created with its own root first, because
-        // only a node in a swarm can contact the external CA.
+        // Switch to the external CA. The cluster had to be created with its own root first, because
+        // only a node in a cluster can contact the external CA.
         if let Err(error) = root::change_to(&client, wanted).await {
             out::error_line(CREATED_WITHOUT_EXTERNAL_CA);
-            // Print the unlock key despite the error, because the swarm was created and its disk is
+            // Print the unlock key despite the error, because the cluster was created and its disk is
             // already locked.
             if let Some(key) = &unlock_key {
-                lock::print_and_activate(&client, "", key).await?;
+                lock::print_and_activate(&client, dialect, "", key).await?;
             }
             return Err(error);
         }
@@ -82,10 +84,10 @@ pub(crate) async fn init(
     }
     // The volume driver is enabled separately on each node.
     let join = if volumes { "join --volumes --token" } else { "join --token" };
-    out::progress(init_text(&made).replace("join --token", join))?;
+    out::progress(init_text(dialect, &made).replace("join --token", join))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
-        lock::print_and_activate(&client, "\n", key).await?;
+        lock::print_and_activate(&client, dialect, "\n", key).await?;
         lock::wait_for_disks(&client, false).await?;
     }
     if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
@@ -93,7 +95,11 @@ pub(crate) async fn init(
 
 /// Recovers from a lost quorum by creating a new cluster from this manager's data. First shows a
 /// summary of that data and asks for confirmation.
-pub(crate) async fn force_new_cluster(host: &Host, is_confirmed: bool) -> Result<(), Failure> {
+pub(crate) async fn force_new_cluster(
+    host: &Host,
+    dialect: Dialect,
+    is_confirmed: bool,
+) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut status = client.status().await?;
     if status.locked {
@@ -113,7 +119,7 @@ pub(crate) async fn force_new_cluster(host: &Host, is_confirmed: bool) -> Result
         confirm::ask(host, "Continue?")?;
     }
     let made = client.force_new_cluster().await?;
-    Ok(out::line(init_text(&made))?)
+    Ok(out::line(init_text(dialect, &made))?)
 }
 
 fn recovery_summary(status: &StatusResponse, remains: &RecoverableState, now_ns: i64) -> String {
@@ -141,12 +147,14 @@ fn manager_line(one: &ProbedManager) -> String {
     format!("  {name}  {}  {answer}", one.addr)
 }
 
-fn init_text(made: &InitResponse) -> String {
+fn init_text(dialect: Dialect, response: &InitResponse) -> String {
+    let noun = dialect.noun();
     format!(
-        "Swarm initialized: current node ({}) is now a manager.\n\n{}\n\
-         To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.",
-        made.node_id,
-        join_text(NodeRole::Worker, &made.worker_token, &made.advertise_addr)
+        "{} initialized: current node ({}) is now a manager.\n\n{}\n\
+         To add a manager to this {noun}, run 'coffer {noun} join-token manager' and follow the instructions.",
+        dialect.capitalized_noun(),
+        response.node_id,
+        join_text(dialect, NodeRole::Worker, &response.worker_token, &response.advertise_addr)
     )
 }
 
@@ -154,16 +162,17 @@ pub(crate) fn parse_role(word: &str) -> Result<NodeRole, ClusterError> {
     NodeRole::from_word(word).ok_or_else(|| ClusterError::UnknownRole(word.to_owned()))
 }
 
-pub(crate) fn join_text(role: NodeRole, token: &str, address: &str) -> String {
+pub(crate) fn join_text(dialect: Dialect, role: NodeRole, token: &str, address: &str) -> String {
     let role = role.word();
+    let noun = dialect.noun();
     format!(
-        "To add a {role} to this swarm, run the following command:\n\n    \
-         coffer swarm join --token {token} {address}\n"
+        "To add a {role} to this {noun}, run the following command:\n\n    \
+         coffer {noun} join --token {token} {address}\n"
     )
 }
 
 /// Joins this node to a cluster.
-pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
+pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Result<(), Failure> {
     let availability = Availability::from_word(&args.availability)
         .ok_or(ClusterError::Availability(args.availability))?;
     let token = match args.token.as_str() {
@@ -177,7 +186,11 @@ pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
     if !joined.done {
         return Err(ClusterError::StillJoining.into());
     }
-    Ok(out::line(format_args!("This node joined a swarm as a {}.", joined.role().word()))?)
+    Ok(out::line(format_args!(
+        "This node joined a {} as a {}.",
+        dialect.noun(),
+        joined.role().word()
+    ))?)
 }
 
 fn typed_token() -> Result<String, Failure> {
@@ -190,19 +203,20 @@ fn typed_token() -> Result<String, Failure> {
 }
 
 /// Leaves the cluster and deletes this node's cluster data.
-pub(crate) async fn leave(host: &Host, force: bool) -> Result<(), Failure> {
+pub(crate) async fn leave(host: &Host, dialect: Dialect, force: bool) -> Result<(), Failure> {
     if Client::connect(host).await?.leave(force).await? {
         out::error_line(
             "No other manager was notified. If the cluster has any, run 'coffer node demote' and \
              then 'coffer node rm' for this node on one of them.",
         );
     }
-    Ok(out::line("Node left the swarm.")?)
+    Ok(out::line(format_args!("Node left the {}.", dialect.noun()))?)
 }
 
 /// Prints a default join token, either by itself or as a full join command.
 pub(crate) async fn join_token(
     host: &Host,
+    dialect: Dialect,
     role: &str,
     rotate: bool,
     quiet: bool,
@@ -227,11 +241,15 @@ pub(crate) async fn join_token(
     if rotate {
         out::line(format_args!("Successfully rotated {} join token.\n", role.word()))?;
     }
-    Ok(out::line(join_text(role, token, &tokens.advertise_addr))?)
+    Ok(out::line(join_text(dialect, role, token, &tokens.advertise_addr))?)
 }
 
 /// Updates cluster-wide settings. If any change would be rejected, none is applied.
-pub(crate) async fn update(host: &Host, args: UpdateClusterArgs) -> Result<(), Failure> {
+pub(crate) async fn update(
+    host: &Host,
+    dialect: Dialect,
+    args: UpdateClusterArgs,
+) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
     let is_api = args.settings.has_api_settings() || args.api_cert.is_some();
     let is_update = args.autolock.is_some() || is_api || !args.settings.is_empty();
@@ -254,9 +272,9 @@ pub(crate) async fn update(host: &Host, args: UpdateClusterArgs) -> Result<(), F
         client.schedule_backups(&args, false).await?;
     }
     let key = if is_update { client.update_cluster(&args, false).await? } else { None };
-    out::progress("Swarm updated.")?;
+    out::progress(format_args!("{} updated.", dialect.capitalized_noun()))?;
     if args.autolock.is_some() {
-        lock::finish_update(&client, key).await?;
+        lock::finish_update(&client, dialect, key).await?;
     }
     if is_api { api_port::confirm(&client).await } else { Ok(()) }
 }
@@ -269,12 +287,10 @@ mod tests {
     fn init_output_matches_docker() {
         let [node_id, worker_token, advertise_addr] = ["N", "T", "A"].map(str::to_owned);
         assert_eq!(
-            init_text(&InitResponse {
-                node_id,
-                worker_token,
-                advertise_addr,
-                ..InitResponse::default()
-            }),
+            init_text(
+                Dialect::Docker,
+                &InitResponse { node_id, worker_token, advertise_addr, ..InitResponse::default() }
+            ),
             "Swarm initialized: current node (N) is now a manager.\n\n\
              To add a worker to this swarm, run the following command:\n\n    \
              coffer swarm join --token T A\n\n\

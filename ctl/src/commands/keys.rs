@@ -1,4 +1,4 @@
-//! `coffer swarm rotate-keys`: starts a rotation of the data key, and shows its progress.
+//! `coffer cluster rotate-keys`: starts a rotation of the data key, and shows its progress.
 //!
 //! The key's epoch is not shown. Epochs increase by random steps, so users would misread one as the
 //! number of rotations.

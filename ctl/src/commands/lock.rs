@@ -1,4 +1,4 @@
-//! `coffer swarm update --autolock`, `unlock-key` and `unlock`.
+//! `coffer cluster update --autolock`, `unlock-key` and `unlock`.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Read};
@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 
 use crate::args::JsonArgs;
 use crate::client::{CallError, Client, PendingKey, RejectionKind, UnlockKeys};
+use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::{Host, ReadConsistency};
 use crate::plaintext::ReadError;
@@ -19,11 +20,11 @@ const KEY_BYTES_MAX: usize = 1_024;
 const MAY_BE_OLD: &str = "The managers have no quorum, so this is the last key known to this manager. It may be stale if the key was rotated while this manager was offline.";
 
 const STILL_PENDING: &str = "This is the active key. A new key is pending: run \
-                             'coffer swarm unlock-key' without flags to show and activate it.";
+                             'coffer cluster unlock-key' without flags to show and activate it.";
 const WAS_PENDING: &str = "This key was pending because an earlier command did not finish. \
                            It is now active.";
 const MAY_BE_PENDING: &str = "The new unlock key may not be active. Keep it and any previous key \
-                              until 'coffer swarm unlock-key' succeeds.";
+                              until 'coffer cluster unlock-key' succeeds.";
 
 /// An error from an autolock command. Messages match Docker Swarm's where possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,15 +38,16 @@ pub(crate) enum LockError {
     #[error("invalid key string")]
     Text,
     #[error(
-        "cannot print the new unlock key: {0}; it stays pending until you run 'coffer swarm unlock-key'"
+        "cannot print the new unlock key: {0}; it stays pending until you run 'coffer cluster unlock-key'"
     )]
     NotPrinted(String),
 }
 
 /// Returns the unlock key with instructions for using it.
-fn unlock_text(key: &str) -> String {
+fn unlock_text(dialect: Dialect, key: &str) -> String {
+    let noun = dialect.noun();
     format!(
-        "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
+        "To unlock a {noun} manager after it restarts, run the `coffer {noun} unlock`\n\
          command and provide the following key:\n\n    {key}\n\n\
          Remember to store this key in a password manager, since without it you\n\
          will not be able to restart the manager."
@@ -56,10 +58,11 @@ fn unlock_text(key: &str) -> String {
 /// key.
 pub(crate) async fn print_and_activate(
     client: &Client,
+    dialect: Dialect,
     preface: &str,
     key: &PendingKey,
 ) -> Result<(), Failure> {
-    let printed = out::line(format_args!("{preface}{}", unlock_text(&key.text)));
+    let printed = out::line(format_args!("{preface}{}", unlock_text(dialect, &key.text)));
     activate_if_printed(client, key, printed).await
 }
 
@@ -76,10 +79,14 @@ async fn activate_if_printed(
     Ok(activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?)
 }
 
-/// Finishes `swarm update --autolock`. `key` is the new unlock key if autolock is being turned on.
-pub(crate) async fn finish_update(client: &Client, key: Option<PendingKey>) -> Result<(), Failure> {
+/// Finishes `cluster update --autolock`. `key` is the new unlock key if autolock is being turned on.
+pub(crate) async fn finish_update(
+    client: &Client,
+    dialect: Dialect,
+    key: Option<PendingKey>,
+) -> Result<(), Failure> {
     if let Some(key) = &key {
-        print_and_activate(client, "", key).await?;
+        print_and_activate(client, dialect, "", key).await?;
     }
     wait_for_disks(client, key.is_some()).await
 }
@@ -90,7 +97,7 @@ pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Resul
     let AwaitLockResponse { old_audit, unconfirmed, unenrolled } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
-            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.",
+            "Autolock is on, and this manager has replaced its log, snapshot and node key. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer cluster ca --rotate'. If you use workload certificates, also run 'coffer cert ca rotate --root'.",
         );
         if old_audit {
             out::error_line(
@@ -118,6 +125,7 @@ pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Resul
 /// Shows the unlock key, and activates it if it is pending.
 pub(crate) async fn unlock_key(
     host: &Host,
+    dialect: Dialect,
     rotate: bool,
     quiet: bool,
     format: JsonArgs,
@@ -132,7 +140,7 @@ pub(crate) async fn unlock_key(
         } else if quiet {
             out::line(key)
         } else {
-            out::line(format_args!("{preface}{}", unlock_text(key)))
+            out::line(format_args!("{preface}{}", unlock_text(dialect, key)))
         }
     };
     let Some(pending) = pending else {
@@ -140,7 +148,7 @@ pub(crate) async fn unlock_key(
     };
     let previous = active.as_ref().filter(|active| !rotate && **active != pending.text);
     if quiet && let Some(active) = previous {
-        // With `--quiet`, the caller is probably a script that pipes the key into `swarm unlock`.
+        // With `--quiet`, the caller is probably a script that pipes the key into `cluster unlock`.
         // It needs the active key and would not save a new one, so leave the new key pending.
         print("", active)?;
         out::error_line(STILL_PENDING);
@@ -232,7 +240,7 @@ mod tests {
     #[test]
     fn unlock_text_matches_docker() {
         assert_eq!(
-            unlock_text("SWMKEY-1-x"),
+            unlock_text(Dialect::Docker, "SWMKEY-1-x"),
             "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
              command and provide the following key:\n\n    SWMKEY-1-x\n\n\
              Remember to store this key in a password manager, since without it you\n\

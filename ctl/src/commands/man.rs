@@ -69,7 +69,7 @@ mod tests {
         }
         for (page, expected) in [
             ("coffer.1", "Manage secrets"),
-            ("coffer-swarm-ca-log.1", MARK),
+            ("coffer-cluster-ca-log.1", MARK),
             ("coffer-secret-rm.1", "coffer\\-secret\\-rm \\- Remove one or more secrets"),
             ("coffer-secret-create.1", "Secret labels"),
             ("coffer-secret-create.1", "COFFER_HOST"),

@@ -209,7 +209,7 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
     // Managers do not get a token.
     if !token.is_empty() {
         out::line(format_args!(
-            "If it has lost those files, run this on it to rejoin as the same node:\n\n    coffer swarm join --token {token} {address}\n"
+            "If it has lost those files, run this on it to rejoin as the same node:\n\n    coffer cluster join --token {token} {address}\n"
         ))?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `coffer swarm ca`: shows or rotates the root CA and reports progress.
+//! `coffer cluster ca`: shows or rotates the root CA and reports progress.
 //!
 //! Interrupting the command does not stop a rotation.
 
@@ -35,14 +35,14 @@ pub(crate) enum RootError {
     )]
     NoExternalCertificate,
     #[error(
-        "cacert= does not match the current root CA; to switch to it, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC"
+        "cacert= does not match the current root CA; to switch to it, run: coffer cluster ca --rotate --ca-cert FILE --external-ca SPEC"
     )]
     OtherRoot,
     #[error(
-        "an external CA for a new swarm needs its root certificate: specify cacert=FILE exactly once"
+        "an external CA for a new cluster needs its root certificate: specify cacert=FILE exactly once"
     )]
     NoRootOfExternal,
-    #[error("'none' is only valid on its own, as in: coffer swarm update --external-ca none")]
+    #[error("'none' is only valid on its own, as in: coffer cluster update --external-ca none")]
     NoneAmongOthers,
     #[error("file contents must be in PEM format")]
     NoPem,
@@ -50,7 +50,7 @@ pub(crate) enum RootError {
     NoRotation,
 }
 
-/// Runs `coffer swarm ca` without a subcommand.
+/// Runs `coffer cluster ca` without a subcommand.
 pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
     if let Some(flag) = args.needs_rotate() {
         return Err(RootError::NeedsRotate(flag).into());
@@ -114,7 +114,7 @@ fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
-/// Returns the options for the root CA rotation that switches a new swarm to an external CA, or
+/// Returns the options for the root CA rotation that switches a new cluster to an external CA, or
 /// `None` if no external CA was specified.
 pub(crate) fn external_root(
     external: &[ExternalCa],
@@ -177,7 +177,7 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
         watched = watch(client, quiet) => watched,
         () = signals.next() => {
             out::error_line(
-                "Operation continuing in background.\nUse `coffer swarm ca --status` to check progress, or `coffer swarm ca --abort` to abort.",
+                "Operation continuing in background.\nUse `coffer cluster ca --status` to check progress, or `coffer cluster ca --abort` to abort.",
             );
             Ok(())
         }
@@ -224,7 +224,7 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     lines.push(backups);
     if was_compromised {
         lines.push(
-            "Other keys may have leaked too. Consider running `coffer swarm rotate-keys` and `coffer swarm unlock-key --rotate`."
+            "Other keys may have leaked too. Consider running `coffer cluster rotate-keys` and `coffer cluster unlock-key --rotate`."
                 .to_owned(),
         );
     }

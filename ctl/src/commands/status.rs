@@ -59,14 +59,14 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     if status.locked {
         let locked = urgent(
             "this manager is locked",
-            "unlock it with the cluster's unlock key: coffer swarm unlock",
+            "unlock it with the cluster's unlock key: coffer cluster unlock",
         );
         return [locked, status.warnings.clone()].concat();
     }
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         let disconnected = urgent(
             "this node cannot reach any manager; cofferd will keep retrying",
-            "check the network and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the swarm and join again",
+            "check the network and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the cluster and join again",
         );
         return [disconnected, status.warnings.clone()].concat();
     }
@@ -199,7 +199,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     if let Some(settings) = &status.settings {
         let (expiry, history) =
             (approximate(settings.cert_expiry_secs()), settings.task_history_limit());
-        let kept = coffer_core::time::lifetime(settings.keep_deleted_secs());
+        let kept = coffer_core::time::format_duration(settings.keep_deleted_secs());
         lines.push((
             "Settings",
             format!(
@@ -247,7 +247,7 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
 /// Describes the backup schedule and the age of the latest backup.
 fn backups_text(backups: &BackupState, now: u64) -> String {
     let plan = match backups.every_secs {
-        0 => "not scheduled; see 'coffer swarm update --help'".to_owned(),
+        0 => "not scheduled; see 'coffer cluster update --help'".to_owned(),
         secs => format!("every {} to {}, {} kept", approximate(secs), backups.dir, backups.keep),
     };
     let at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
@@ -446,7 +446,7 @@ mod tests {
         let mut status = status(vec![]);
         (status.locked, status.autolock) = (true, true);
         let text = screen(&status, 0);
-        assert!(text.contains("coffer swarm unlock") && !text.contains("Healthy"), "{text}");
+        assert!(text.contains("coffer cluster unlock") && !text.contains("Healthy"), "{text}");
         assert!(document(&status).contains("\"Healthy\":false"));
         status.locked = false;
         assert!(screen(&status, 0).contains("Autolock  on"));
@@ -468,7 +468,7 @@ mod tests {
     #[test]
     fn backup_summary_shows_schedule_and_last_backup_age() {
         let mut status = status(vec![]);
-        assert!(screen(&status, 0).contains("Backups   not scheduled; see 'coffer swarm update"));
+        assert!(screen(&status, 0).contains("Backups   not scheduled; see 'coffer cluster update"));
         let backups = status.backups.get_or_insert_default();
         (backups.every_secs, backups.dir) = (21_600, "/b".to_owned());
         assert!(

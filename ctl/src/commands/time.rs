@@ -1,4 +1,4 @@
-//! `coffer swarm time`: shows the cluster's time, sets it back, or ends a hold.
+//! `coffer cluster time`: shows the cluster's time, sets it back, or ends a hold.
 
 use std::io::{self, IsTerminal};
 

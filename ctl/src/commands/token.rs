@@ -1,4 +1,4 @@
-//! `coffer swarm join-token create`, `ls` and `revoke`: manage additional join tokens, which exist
+//! `coffer cluster join-token create`, `ls` and `revoke`: manage additional join tokens, which exist
 //! alongside the default worker and manager tokens.
 
 use coffer_proto::v1::Token;
@@ -8,6 +8,7 @@ use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
 use crate::client::{Client, Labels};
 use crate::commands::cluster::{join_text, parse_role};
 use crate::commands::for_each;
+use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, shown};
@@ -60,7 +61,7 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(&made.token)?);
     }
-    out::line(join_text(role, &made.token, &made.advertise_addr))?;
+    out::line(join_text(Dialect::Coffer, role, &made.token, &made.advertise_addr))?;
     Ok(out::line(limits_text(&listed))?)
 }
 
@@ -80,7 +81,7 @@ fn limits_text(token: &Token) -> String {
         }
     };
     format!(
-        "This token is shown only once. It is valid for {uses} {end}.\nTo revoke it, run 'coffer swarm join-token revoke {id}'."
+        "This token is shown only once. It is valid for {uses} {end}.\nTo revoke it, run 'coffer cluster join-token revoke {id}'."
     )
 }
 

@@ -40,7 +40,7 @@ fn demo_runs_to_completion_and_cleans_up() {
     let run = run(dev(&scratch, &["--exit"]), b"");
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{}", run.stdout);
     let mut parts = vec![
-        "   $ coffer swarm init\n   Swarm initialized: current node (",
+        "   $ coffer cluster init\n   Cluster initialized: current node (",
         "   $ echo 'hello from coffer ",
         "first-service.1.tttttttttttt@host    | hello from coffer ",
         "\nStopped. The temporary cluster has been removed.\n",

@@ -109,7 +109,7 @@ fn service_parse_errors_exit_125() {
         (&with_secret("a@"), "missing version after '@' in 'a@'"),
         (
             &["service", "create", "--publish", "target=80,mode=ingress", "nginx"],
-            "this swarm has no routing mesh: use mode=host to publish the port on each node",
+            "this cluster has no routing mesh: use mode=host to publish the port on each node",
         ),
         (
             &["service", "update", "--mount-add", "type=bind,target=/a", "web"],
@@ -323,11 +323,11 @@ fn invalid_swarm_and_service_options_are_rejected() {
         ),
         (
             &["swarm", "ca", "--rotate", "--external-ca", "none"],
-            "'none' is only valid on its own, as in: coffer swarm update --external-ca none",
+            "'none' is only valid on its own, as in: coffer cluster update --external-ca none",
         ),
         (
             &["swarm", "init", "--external-ca", "protocol=cfssl,url=https://ca/"],
-            "an external CA for a new swarm needs its root certificate: specify cacert=FILE exactly once",
+            "an external CA for a new cluster needs its root certificate: specify cacert=FILE exactly once",
         ),
         (
             &[&["service", "create", "--name", "n"][..], &secrets, &["x"]].concat(),

@@ -22,7 +22,7 @@ fn event(index: u64, kind: &str, action: &str) -> v1::Event {
 /// Starts a fake cluster with the given event history.
 fn with_events(events: &[v1::Event], end: bool) -> Fake {
     let fake = Fake::start();
-    assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
+    assert_eq!(fake.run(&["cluster", "init"], b"").code, Some(0));
     fake.state().events = events.to_vec();
     fake.state().closes_event_stream = end;
     fake
@@ -197,7 +197,7 @@ fn rotate_keys_waits_for_completion() {
     let text = "re-encrypting values with the new data key: 1234 left\n\
                 re-encrypting values with the new data key: 0 left\n\
                 All values now use the new data key. Connected managers destroy the old keys.\n";
-    assert_eq!(fake.run(&["swarm", "rotate-keys"], b""), printed(text));
+    assert_eq!(fake.run(&["cluster", "rotate-keys"], b""), printed(text));
     assert_eq!(fake.state().key_rotations, 1);
 }
 
@@ -206,9 +206,9 @@ fn rotate_keys_can_continue_in_background() {
     let fake = Fake::start();
     fake.state().keys = [status(7, &[1, 2])].into();
     let going = "re-encrypting values with the new data key: 7 left\n";
-    assert_eq!(fake.run(&["swarm", "rotate-keys", "--detach"], b""), printed(going));
+    assert_eq!(fake.run(&["cluster", "rotate-keys", "--detach"], b""), printed(going));
     let mut command = coffer();
-    command.args(["swarm", "rotate-keys", "-H"]);
+    command.args(["cluster", "rotate-keys", "-H"]);
     command.arg(format!("unix://{}", fake.socket().display()));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();

@@ -7,13 +7,13 @@ use crate::verbs::{failed, printed};
 fn token_create_prints_join_command_or_bare_token() {
     let fake = Fake::start();
     let create = |more: &[&str]| {
-        let args = ["swarm", "join-token", "create", "--role"];
+        let args = ["cluster", "join-token", "create", "--role"];
         fake.run(&[&args[..], more].concat(), b"")
     };
-    let command = "To add a manager to this swarm, run the following command:\n\n    \
-                   coffer swarm join --token SWMTKN-1-f 127.0.0.1:2377\n\n";
+    let command = "To add a manager to this cluster, run the following command:\n\n    \
+                   coffer cluster join --token SWMTKN-1-f 127.0.0.1:2377\n\n";
     let how = |lets_in| {
-        let end = "To revoke it, run 'coffer swarm join-token revoke tok3'.\n";
+        let end = "To revoke it, run 'coffer cluster join-token revoke tok3'.\n";
         printed(&format!(
             "{command}This token is shown only once. It is valid for {lets_in}.\n{end}"
         ))
@@ -29,7 +29,7 @@ fn token_create_prints_join_command_or_bare_token() {
 #[test]
 fn tokens_are_listed_newest_first_without_secrets() {
     let fake = Fake::start();
-    let ls = |more: &[&str]| fake.run(&[&["swarm", "join-token", "ls"][..], more].concat(), b"");
+    let ls = |more: &[&str]| fake.run(&[&["cluster", "join-token", "ls"][..], more].concat(), b"");
     assert_eq!(ls(&["-q"]), printed("tok2\ntok1\n"));
     let format = "{{.ID}} {{.Role}} {{.Status}} {{.Uses}} {{.Expires}}";
     let listed = "tok2 worker used up 2/2 never\ntok1 manager good 0 never\n";
@@ -44,15 +44,15 @@ fn tokens_are_listed_newest_first_without_secrets() {
 #[test]
 fn root_certificate_is_printed_verbatim() {
     let fake = Fake::start();
-    assert_ne!(fake.run(&["swarm", "ca"], b"").code, Some(0), "there is no cluster yet");
-    fake.run(&["swarm", "init"], b"");
-    assert_eq!(fake.run(&["swarm", "ca"], b""), printed(ROOT));
+    assert_ne!(fake.run(&["cluster", "ca"], b"").code, Some(0), "there is no cluster yet");
+    fake.run(&["cluster", "init"], b"");
+    assert_eq!(fake.run(&["cluster", "ca"], b""), printed(ROOT));
 }
 
 #[test]
 fn revoke_continues_after_error() {
     let fake = Fake::start();
-    let run = fake.run(&["swarm", "join-token", "revoke", "other", "tok1"], b"");
+    let run = fake.run(&["cluster", "join-token", "revoke", "other", "tok1"], b"");
     assert_eq!(run, failed("tok1\n", "Error response from daemon: token other not found\n"));
 }
 
@@ -65,9 +65,9 @@ fn invalid_token_options_are_rejected_locally() {
         (&["--role", "worker", "--ttl", "tomorrow"], "expected a duration such as 90s"),
         (&["--role", "worker", "--uses", "0"], "--uses <N>"),
     ] {
-        let run = fake.run(&[&["swarm", "join-token", "create"][..], more].concat(), b"");
+        let run = fake.run(&[&["cluster", "join-token", "create"][..], more].concat(), b"");
         assert!(run.code != Some(0) && run.stderr.contains(text), "{run:?}");
     }
-    let both = fake.run(&["swarm", "join-token", "--rotate", "ls"], b"");
+    let both = fake.run(&["cluster", "join-token", "--rotate", "ls"], b"");
     assert_eq!(both, failed("", "unknown role ls\n"), "only the default tokens can be rotated");
 }

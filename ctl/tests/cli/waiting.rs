@@ -29,9 +29,9 @@ fn prints_on_terminal(fake: &Fake, args: &str, text: &str) -> bool {
 fn slow_response_prints_notice_on_terminal() {
     let fake = Fake::start();
     fake.state().node_list_hangs = true;
-    // Before `swarm init`, the fake daemon reports that there is no leader.
+    // Before `cluster init`, the fake daemon reports that there is no leader.
     assert!(prints_on_terminal(&fake, "node ls", &format!("{FOR_MANAGERS}{STALE_ADVICE}")));
-    assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
+    assert_eq!(fake.run(&["cluster", "init"], b"").code, Some(0));
     assert!(prints_on_terminal(&fake, "node ls", "waiting for the daemon to respond"));
 }
 

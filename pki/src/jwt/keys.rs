@@ -6,7 +6,8 @@ use ring::signature::{
 use serde_json::{Value, json};
 
 use super::{JwtError, json};
-use crate::pem::{decode_url, encode_url};
+use crate::jwk::{Jwk, Padding, uncompressed_point};
+use crate::pem::encode_url;
 
 /// The maximum number of keys in a set. Issuers typically have two or three.
 pub const KEYS_MAX: usize = 100;
@@ -103,7 +104,7 @@ impl KeySet {
                 signature,
             ),
             Key::P256 { x, y } => {
-                let point = [&[4], &x[..], y].concat();
+                let point = uncompressed_point(x, y);
                 UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, signature)
             }
         };
@@ -122,18 +123,10 @@ impl Key {
 
 fn key_from(jwk: &Value) -> Option<(Option<String>, Key)> {
     let text = |name| jwk.get(name).and_then(Value::as_str);
-    // Some issuers add base64 padding, or a leading zero to numbers.
-    let bytes = |name| decode_url(text(name)?.trim_end_matches('='));
-    let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
-    let key = match (text("kty")?, text("crv")) {
-        ("RSA", _) => {
-            let (n, e): (Vec<u8>, Vec<u8>) = (number("n")?, number("e")?);
-            (MODULUS_BYTES.contains(&n.len()) && e.len() <= 8).then_some(Key::Rsa { n, e })?
-        }
-        ("EC", Some("P-256")) => {
-            Key::P256 { x: bytes("x")?.try_into().ok()?, y: bytes("y")?.try_into().ok()? }
-        }
-        _ => return None,
+    let key = match Jwk::parse(jwk.as_object()?, Padding::Ignored)? {
+        Jwk::Rsa { n, e } if MODULUS_BYTES.contains(&n.len()) && e.len() <= 8 => Key::Rsa { n, e },
+        Jwk::P256 { x, y } => Key::P256 { x, y },
+        Jwk::Rsa { .. } | Jwk::P384 { .. } | Jwk::Ed25519 { .. } => return None,
     };
     let is_usable = text("use").is_none_or(|said| said == "sig")
         && text("alg").is_none_or(|said| Algorithm::parse(said) == Some(key.algorithm()))

@@ -89,8 +89,8 @@ async fn start(args: &Args) -> Result<(Vec<Daemon>, Servers), Failure> {
     let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
     let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
     let run = |line: &str| managers[0].coffer(line);
-    run(&format!("swarm update --consul-addr {PORT}"))?;
-    let mut ours = Servers::trusting(&run("swarm api --ca")?)?;
+    run(&format!("cluster update --consul-addr {PORT}"))?;
+    let mut ours = Servers::trusting(&run("cluster api --ca")?)?;
     ours.token = run("access token create -qy bench --role developer --names consul/*")?;
     (ours.addrs, ours.pids) =
         managers.iter().map(|it| (format!("{}:{PORT}", it.ip()), it.pid())).unzip();

@@ -120,7 +120,7 @@ impl Bench {
         let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
         let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
         let run = |line| managers[0].coffer(line);
-        let mut ours = Servers::trusting(&run("swarm api --ca")?)?;
+        let mut ours = Servers::trusting(&run("cluster api --ca")?)?;
         ours.token = run("access token create -qy bench --role developer --names secret/*")?;
         (ours.addrs, ours.pids) = managers.iter().map(|it| (it.api_addr(), it.pid())).unzip();
         let table = Table::new(&["measurement", "Coffer", "OpenBao", "ratio", "target"]);
@@ -137,7 +137,7 @@ impl Bench {
             fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
         }
         let run = |line: &str| self.managers[0].coffer(line);
-        fs::write(&ca, run("swarm api --ca")?)?;
+        fs::write(&ca, run("cluster api --ca")?)?;
         let put = || {
             self.ours.set_up(
                 0,

@@ -74,7 +74,7 @@ impl Client {
 
     #[track_caller]
     fn tls(node: &Node, addr: String) -> Self {
-        let pem = node.coffer(&["swarm", "api", "--ca"]).assert_ok();
+        let pem = node.coffer(&["cluster", "api", "--ca"]).assert_ok();
         let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&pem).unwrap().remove(0).into()).unwrap();
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();

@@ -47,7 +47,7 @@ fn destroyed_data_key_is_erased_from_memory() {
         !find_traces(&daemon, &old).is_empty(),
         "the scan should find the key while it is in use"
     );
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
         let ring = KeyFiles::of(&node).keyring;
         ring.newest().epoch.0 == 2 && ring.epochs().count() == 1

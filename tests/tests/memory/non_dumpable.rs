@@ -31,7 +31,7 @@ fn crashing_daemon_never_dumps_core() {
     // With a plain core pattern, a dump would be written to the working directory.
     command.current_dir(node.scratch().folder());
     let daemon = Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let limits = fs::read_to_string(format!("/proc/{}/limits", daemon.pid())).unwrap();
     let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();
     let fields: Vec<&str> = core.split_whitespace().collect();

@@ -118,7 +118,7 @@ fn batch_create_and_key_rotation_leave_no_plaintext() {
     assert_no_traces(&daemon, &trace, "after a batch");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key has been rotated", || {
         let now = fs::read(&keyring).unwrap();
         now != before && now.len() == before.len()

@@ -55,7 +55,7 @@ impl Shell {
         outcome
     }
 
-    /// Runs `swarm init`, and creates the configs that the clients read and write.
+    /// Runs `cluster init`, and creates the configs that the clients read and write.
     pub async fn init(self, autolock: bool) -> Outcome {
         self.run("init", "", async move |daemon| {
             let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
@@ -65,7 +65,7 @@ impl Shell {
         .await
     }
 
-    /// Runs `swarm join-token` on a manager, and then `swarm join` on this machine.
+    /// Runs `cluster join-token` on a manager, and then `cluster join` on this machine.
     pub async fn join(self, manager: usize, role: Role) -> Outcome {
         let ask = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
         let tokens = call(manager, COMMAND_TIMEOUT_MS, ask).await?;
@@ -102,7 +102,7 @@ impl Shell {
         .await
     }
 
-    /// Runs `swarm leave`.
+    /// Runs `cluster leave`.
     pub async fn leave(self, is_forced: bool) -> Outcome {
         let name = if is_forced { "leave-force" } else { "leave" };
         self.run(name, "", async move |daemon| {
@@ -131,7 +131,7 @@ impl Shell {
         .await
     }
 
-    /// Runs `swarm ca --rotate`.
+    /// Runs `cluster ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
         let wanted =
             RootRotationOptions { is_for_all: once_in(4), ..RootRotationOptions::default() };
@@ -151,7 +151,7 @@ impl Shell {
         .await
     }
 
-    /// Runs `swarm update --autolock`.
+    /// Runs `cluster update --autolock`.
     pub async fn set_autolock(self, is_on: bool) -> Outcome {
         let name = if is_on { "autolock-on" } else { "autolock-off" };
         let pending = self.run(name, "", async move |daemon| {
@@ -164,7 +164,7 @@ impl Shell {
         }
     }
 
-    /// Runs `swarm unlock-key --rotate`.
+    /// Runs `cluster unlock-key --rotate`.
     pub async fn rotate_unlock_key(self) -> Outcome {
         let pending = self.run("rotate-unlock-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;

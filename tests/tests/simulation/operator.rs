@@ -40,7 +40,7 @@ struct Notes(Rc<RefCell<NotesInner>>);
 struct NotesInner {
     /// For each node, how many promotions were requested, and how many of them succeeded.
     promotions: BTreeMap<NodeId, (u64, u64)>,
-    /// The machine of a manager that is running `swarm leave --force`. It stays set until the
+    /// The machine of a manager that is running `cluster leave --force`. It stays set until the
     /// manager's demotion is confirmed.
     leaver: Option<usize>,
 }
@@ -77,7 +77,7 @@ impl Operator {
         self.running.is_empty() && lock(&stage().commands).iter().all(|call| call.is_finished())
     }
 
-    /// Returns the machine of a manager that may be in the middle of `swarm leave --force`.
+    /// Returns the machine of a manager that may be in the middle of `cluster leave --force`.
     pub fn leaver(&self) -> Option<usize> {
         self.notes.0.borrow().leaver
     }
@@ -128,7 +128,7 @@ impl Operator {
         })
     }
 
-    /// Runs `swarm leave --force` on a manager. The command erases the disk even if the other
+    /// Runs `cluster leave --force` on a manager. The command erases the disk even if the other
     /// managers are unreachable, so it is issued only if the cluster can afford to lose that disk
     /// or no fault is active.
     fn leave(&self, node: usize, state: &State) -> Option<Procedure> {

@@ -76,12 +76,12 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     );
     let pinned = "source=pw@1,target=old";
     old.coffer(&[&create[..], &[pinned, "--", "sh", "-c", &script]].concat()).assert_ok();
-    old.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    old.coffer(&["cluster", "rotate-keys"]).assert_ok();
     let shown = |node: &Node, args: &[&str]| node.coffer(args).assert_ok();
     let config = shown(&old, &["config", "inspect", "motd"]);
     let versions = ["secret", "inspect", "--format", "{{json .Versions}}", "pw"];
     let secret = shown(&old, &versions);
-    let token = shown(&old, &["swarm", "join-token", "-q", "manager"]);
+    let token = shown(&old, &["cluster", "join-token", "-q", "manager"]);
 
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
@@ -107,11 +107,11 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     assert_eq!(shown(&new, &versions), secret);
     new.logs_with("web", "a secret that comes backfirst");
     assert_eq!(shown(&new, &["node", "ls", "-q"]).lines().count(), 1);
-    let new_token = shown(&new, &["swarm", "join-token", "-q", "manager"]);
+    let new_token = shown(&new, &["cluster", "join-token", "-q", "manager"]);
     assert_ne!(new_token, token, "tokens are new");
     assert_eq!(new_token.split('-').nth(2), token.split('-').nth(2), "the root is the same");
     new.coffer(&["backup", "restore", "-i", &key, &backup])
-        .refused_by_daemon("This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one.");
+        .refused_by_daemon("This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.");
 
     let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).assert_ok();
     wait_until("the audit log records the save", || calls(&old).contains("Backup/Save"));
@@ -198,13 +198,13 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let new = Node::for_test();
     let (one, two) = (first.start_cluster(), second.start());
     let joining = |node: &Node| {
-        let output = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
-        let line = output.lines().find(|line| line.contains("swarm join --token")).unwrap();
+        let output = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
+        let line = output.lines().find(|line| line.contains("cluster join --token")).unwrap();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         (words[words.len() - 2].clone(), words[words.len() - 1].clone())
     };
     let (old_token, addr) = joining(&first);
-    second.coffer(&["swarm", "join", "--token", &old_token, &addr]).assert_ok();
+    second.coffer(&["cluster", "join", "--token", &old_token, &addr]).assert_ok();
     first.secret("pw", b"value");
     // A follower's backup includes every write that any manager has acknowledged.
     let pass = file(&new, "pass.txt", b"a passphrase of some length\n");
@@ -225,10 +225,10 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     first.secret("later", b"value");
     assert_eq!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
     let (token, addr) = joining(&new);
-    second.coffer(&["swarm", "leave", "--force"]).assert_ok();
-    let run = second.coffer(&["swarm", "join", "--token", &old_token, &addr]);
+    second.coffer(&["cluster", "leave", "--force"]).assert_ok();
+    let run = second.coffer(&["cluster", "join", "--token", &old_token, &addr]);
     assert!(run.stderr.contains("A valid join token is necessary"), "{run:?}");
-    second.coffer(&["swarm", "join", "--token", &token, &addr]).assert_ok();
+    second.coffer(&["cluster", "join", "--token", &token, &addr]).assert_ok();
     wait_until("the manager has rejoined as a new node", || {
         second.coffer(&["node", "ls", "-q"]).stdout.lines().count() == 2
     });

@@ -189,11 +189,11 @@ fn commands_before_init_explain_what_to_do() {
         &["service", "ps", "web"],
         &["service", "logs", "web"],
         &["node", "ls"],
-        &["swarm", "join-token", "worker"],
+        &["cluster", "join-token", "worker"],
     ] {
         let run = node.coffer(args);
         let expected = "Error response from daemon: This node is not a swarm manager. Use \
-                        \"coffer swarm init\" or \"coffer swarm join\" to connect this node to swarm \
+                        \"coffer cluster init\" or \"coffer cluster join\" to connect this node to swarm \
                         and try again.\n";
         assert_eq!((run.code, run.stderr.as_str()), (Some(1), expected), "{args:?}: {run:?}");
         assert!(matches!(run.stdout.as_str(), "" | "[]\n"), "{args:?}: {run:?}");
@@ -214,9 +214,9 @@ fn second_init_is_rejected_with_swarms_error() {
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let before = contents(&node);
-    for args in [&["swarm", "init"][..], &["swarm", "init", "--advertise-addr", "192.0.2.1"]] {
+    for args in [&["cluster", "init"][..], &["cluster", "init", "--advertise-addr", "192.0.2.1"]] {
         node.coffer(args).refused_by_daemon(
-            "This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and \
+            "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and \
              join another one.",
         );
     }
@@ -235,10 +235,10 @@ fn init_with_invalid_address_creates_no_cluster() {
         ),
         ("0.0.0.0", "advertise address must be reachable by other nodes, not \"0.0.0.0\""),
     ] {
-        node.coffer(&["swarm", "init", "--advertise-addr", address]).refused_by_daemon(text);
+        node.coffer(&["cluster", "init", "--advertise-addr", address]).refused_by_daemon(text);
     }
     assert!(!node.state_dir().join("cluster").exists());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
 }
 
@@ -251,7 +251,7 @@ fn unprivileged_user_is_denied_with_a_hint() {
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let (coffer, _) = binaries::installed(node.scratch());
-    for args in [&["secret", "ls"][..], &["secret", "rm", "pw"], &["swarm", "init"]] {
+    for args in [&["secret", "ls"][..], &["secret", "rm", "pw"], &["cluster", "init"]] {
         let run =
             Run::of(node.coffer_at(&coffer, args).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"");
         run.refused(&format!(

@@ -58,7 +58,7 @@ impl Drop for StopWatcher<'_> {
 
 fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
     let daemon = start_with_trace_logs(node, format);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("by-stdin", markers[0].text().as_bytes());
     // Put the input file in a separate directory, which is not searched for leaks.
     let own = Scratch::new();

@@ -43,8 +43,8 @@ const UNPRIVILEGED_UID: u32 = 61_241;
 fn secret_lifecycle_survives_a_daemon_kill() {
     let node = Node::for_test();
     let daemon = node.start();
-    let output = node.coffer(&["swarm", "init"]).assert_ok();
-    assert!(output.starts_with("Swarm initialized: current node ("), "{output}");
+    let output = node.coffer(&["cluster", "init"]).assert_ok();
+    assert!(output.starts_with("Cluster initialized: current node ("), "{output}");
     let ids = create_two_secrets(&node);
     list_secrets(&node, &ids);
     daemon.kill();
@@ -148,7 +148,7 @@ fn daemon_flags_can_be_set_in_the_environment() {
     command.env("COFFERD_LOG_FORMAT", "json").env("COFFERD_LOG_LEVEL", "debug");
     command.env("COFFERD_ROOTLESS", if coffer_tests::node::is_root() { "false" } else { "true" });
     let daemon = Daemon::start(&node, command);
-    let output = node.coffer(&["swarm", "init"]).assert_ok();
+    let output = node.coffer(&["cluster", "init"]).assert_ok();
     assert!(output.contains(" 192.0.2.1:2377\n"), "{output}");
     let log = daemon.log();
     // The last line may be incomplete.
@@ -172,7 +172,7 @@ fn failure_to_lock_memory_is_logged() {
     shell.args(["-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
     assert!(daemon.log().contains("memory cannot be locked"), "{}", daemon.log());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"value");
     assert_eq!(daemon.log().matches("the memlock limit is used up").count(), 1);
     daemon.stop();
@@ -207,12 +207,12 @@ fn leave_keeps_only_the_files_listed_in_help() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
-    node.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    node.coffer(&["cluster", "leave", "--force"]).assert_ok();
     let entries = std::fs::read_dir(node.state_dir()).unwrap().flatten();
     let left = entries.map(|entry| entry.file_name().into_string().unwrap());
     let left: BTreeSet<String> = left.collect();
     assert_eq!(left, BTreeSet::from(["lock", "opens"].map(str::to_owned)));
-    let help = node.coffer(&["swarm", "leave", "--help"]).assert_ok();
+    let help = node.coffer(&["cluster", "leave", "--help"]).assert_ok();
     assert!(left.iter().all(|name| help.contains(name)), "{help}");
     daemon.stop();
 }

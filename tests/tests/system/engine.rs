@@ -67,10 +67,10 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     assert_eq!(described["Platform"]["OS"], "linux", "{record}");
     assert_eq!(record["Spec"]["Role"], "worker");
     // The engine follows a root CA rotation like any other node.
-    let rotated = node.coffer(&["swarm", "ca", "--rotate"]);
+    let rotated = node.coffer(&["cluster", "ca", "--rotate"]);
     assert!(rotated.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotated:?}");
     cluster::wait_listed(&node, &id, "Ready");
-    let kinds = node.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
+    let kinds = node.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
     let renewed = node.coffer(&["node", "renew", &id]).assert_ok();
     assert!(renewed.ends_with("has a new certificate.\n"), "{renewed}");

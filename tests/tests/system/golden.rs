@@ -133,7 +133,7 @@ fn fill(node: &Node, folder: &Path) {
     let service = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
     say(&[&service[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
     // Rotating the data key also writes a snapshot.
-    say(&["swarm", "rotate-keys"], b"");
+    say(&["cluster", "rotate-keys"], b"");
     daemon.stop();
     let daemon = node.start();
     say(&["secret", "rotate", "late", "-"], b"behind the snapshot");

@@ -37,7 +37,7 @@ fn opens_are_authorized_across_rotation_and_daemon_restart() {
     needs::fuse();
     let node = Node::for_test();
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"one");
     let tasks = ISOLATIONS.map(|isolation| start_reader(&node, isolation, isolation, "one"));
     let readable = tasks.map(|pid| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_ok());

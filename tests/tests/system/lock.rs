@@ -16,7 +16,7 @@ use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, wait_until};
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. \
-                      Please use \"coffer swarm unlock\" to unlock it.";
+                      Please use \"coffer cluster unlock\" to unlock it.";
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
@@ -28,9 +28,9 @@ fn key_in(printed: &str) -> String {
 /// Enables autolock and returns the key. Any notes from the daemon go to stderr.
 #[track_caller]
 fn lock(node: &Node) -> String {
-    let run = node.coffer(&["swarm", "update", "--autolock=true"]);
+    let run = node.coffer(&["cluster", "update", "--autolock=true"]);
     assert_eq!(run.code, Some(0), "{run:?}");
-    assert!(run.stdout.starts_with("Swarm updated.\nTo unlock a swarm manager"), "{run:?}");
+    assert!(run.stdout.starts_with("Cluster updated.\nTo unlock a cluster manager"), "{run:?}");
     key_in(&run.stdout)
 }
 
@@ -39,7 +39,7 @@ fn lock(node: &Node) -> String {
 fn try_unlock(node: &Node, key: &str) -> Run {
     let mut last = None;
     wait_until("another key may be tried", || {
-        let run = node.coffer_reading(&["swarm", "unlock"], format!("{key}\n").as_bytes());
+        let run = node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes());
         let is_early = run.stderr.contains("was tried a moment ago");
         last = Some(run);
         !is_early

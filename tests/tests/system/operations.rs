@@ -99,7 +99,7 @@ impl<'a> Cluster<'a> {
         };
         cluster.start_all();
         let first = &nodes[0];
-        first.coffer(&["swarm", "init"]).succeeded();
+        first.coffer(&["cluster", "init"]).succeeded();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
             coffer_tests::cluster::join(node, first, &coffer_tests::cluster::token(first, role))
                 .succeeded();

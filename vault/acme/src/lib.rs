@@ -31,7 +31,7 @@ pub type Calls = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 /// or `None` if that is not one of this server's names.
 pub async fn serve(calls: Calls, origin: Option<String>, request: Request) -> Response {
     let Some(base) = origin.map(|origin| origin + "/acme") else {
-        let detail = "this server is not known by that name. An admin can add it: coffer swarm update --api-name NAME";
+        let detail = "this server is not known by that name. An admin can add it: coffer cluster update --api-name NAME";
         return Problem::new("unauthorized", 403, detail).response("");
     };
     let (mut client, is_post) = (AcmeClient::new(calls), request.method() == Method::POST);

@@ -18,8 +18,8 @@ use coffer_proto::swarmkit::assignment_change::AssignmentAction;
 use coffer_proto::swarmkit::assignments_message::Type;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use coffer_proto::swarmkit::{self, AssignedValue};
-use coffer_raft::encode_volume_report;
 use coffer_service_spec::message::task_of_bytes;
+use coffer_service_spec::volume_report::encode_volume_report;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 

@@ -252,7 +252,7 @@ impl Volumes {
         })
     }
 
-    /// Returns whether `swarm init` or `swarm join` turned the driver on.
+    /// Returns whether `cluster init` or `cluster join` turned the driver on.
     pub fn is_enabled(&self) -> bool {
         self.known.with_file_name(ENABLED).exists()
     }

@@ -310,7 +310,7 @@ fn forged(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             true,
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
-            "run coffer swarm ca --rotate --compromised, then investigate how the key leaked",
+            "run coffer cluster ca --rotate --compromised, then investigate how the key leaked",
             Topic::on("root-key-leaked", &facts.hostname),
         ));
     }
@@ -321,7 +321,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
-            "run coffer swarm ca --rotate to replace that key",
+            "run coffer cluster ca --rotate to replace that key",
             Topic::of("root-key-exposed"),
         ));
     }
@@ -358,7 +358,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             } else {
                 format!("the root certificate expires in {}", approximate(left))
             },
-            "rotate the root CA: coffer swarm ca --rotate",
+            "rotate the root CA: coffer cluster ca --rotate",
             Topic::of("root-expiry"),
         ));
     }
@@ -375,7 +375,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
-            "coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /path",
+            "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path",
             Topic::of("no-backups"),
         ));
     }
@@ -441,7 +441,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("manager {name} cannot use the API port's address: {problem}"),
-            "the manager keeps trying; free the port, or choose another: coffer swarm update --api-addr IP:PORT",
+            "the manager keeps trying; free the port, or choose another: coffer cluster update --api-addr IP:PORT",
             Topic::on("api-address", name),
         ));
     }
@@ -457,7 +457,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
-            "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer swarm api",
+            "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer cluster api",
             Topic::on("api-certificate", name),
         ));
     }

@@ -88,20 +88,47 @@ impl Timestamp {
 }
 
 /// Formats a duration in `--for` syntax, using the largest unit that is exact, such as `90m`.
-pub fn lifetime(secs: u64) -> String {
+pub fn format_duration(secs: u64) -> String {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
     let (size, unit) =
         units.into_iter().find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
     format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
 }
 
-/// Parses a duration with one unit, such as `90m`, into seconds.
-pub fn parse_lifetime(text: &str) -> Option<u64> {
-    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm'), (1, 's')];
-    let (size, number) =
-        units.into_iter().find_map(|(size, unit)| Some((size, text.strip_suffix(unit)?)))?;
-    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
-    number.parse::<u64>().ok().filter(|_| is_number)?.checked_mul(size)
+/// Parses a duration such as `90m`, `1h30m`, `1.5h` or `0` into nanoseconds, rounding up. The syntax
+/// is Go's, without a sign, and with `d` for days.
+pub fn parse_duration(text: &str) -> Option<u64> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut rest = if text == "0" { "0s" } else { text };
+    let mut total_ns = 0_u64;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit_ns: u128 = match unit {
+            "ns" => 1,
+            "us" | "\u{b5}s" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            "d" => 86_400_000_000_000,
+            _ => return None,
+        };
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits: u128 = [whole, fraction].concat().parse().ok()?;
+        let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+        let part_ns = digits.checked_mul(unit_ns)?.div_ceil(scale);
+        total_ns = total_ns.checked_add(part_ns.try_into().ok()?)?;
+        rest = tail;
+        if rest.is_empty() {
+            return Some(total_ns);
+        }
+    }
+}
+
+/// Like `parse_duration`, in seconds. It rounds up, because 0 often means "no limit".
+pub fn parse_duration_secs(text: &str) -> Option<u64> {
+    parse_duration(text).map(|ns| ns.div_ceil(1_000_000_000))
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice: `90 minutes`, `3 days`.
@@ -138,6 +165,24 @@ impl fmt::Display for Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_combine_units_and_fractions() {
+        for (text, expected_ns) in [
+            ("0", 0),
+            ("1h30m", 5_400_000_000_000),
+            ("1.5h", 5_400_000_000_000),
+            ("1d", 86_400_000_000_000),
+            ("5us3ns", 5_003),
+            ("0.1ns", 1),
+        ] {
+            assert_eq!(parse_duration(text), Some(expected_ns), "{text}");
+        }
+        for text in ["", "5", "1h30", "s", ".s", "-1s", "+1s", "1e3s", "1.2.3s", "99999999999d"] {
+            assert_eq!(parse_duration(text), None, "{text}");
+        }
+        assert_eq!(parse_duration_secs("1ms"), Some(1));
+    }
 
     #[test]
     fn timestamp_is_displayed_as_rfc_3339() {

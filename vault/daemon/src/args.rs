@@ -9,6 +9,7 @@ use clap::{Parser, ValueEnum};
 use coffer_audit::Sink;
 use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
+use coffer_core::time::parse_duration_secs;
 use coffer_manager::unlock_command::UnlockCommand;
 use coffer_os::filter::Filter;
 use coffer_runner::NetworkPool;
@@ -53,7 +54,7 @@ pub enum LogLevel {
     Trace,
 }
 
-/// The Coffer daemon. Every node runs it; `coffer swarm init` makes the node a manager.
+/// The Coffer daemon. Every node runs it; `coffer cluster init` makes the node a manager.
 #[derive(Debug, Parser)]
 #[command(
     name = "cofferd",
@@ -175,11 +176,11 @@ pub struct Args {
     pub network_pool: NetworkPool,
 
     /// Address of the API port on this host, whatever the node's role. Overrides the cluster's
-    /// setting, which needs no restart: `coffer swarm update --api-addr`
+    /// setting, which needs no restart: `coffer cluster update --api-addr`
     #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT")]
     pub api_addr: Option<SocketAddr>,
 
-    /// Hostname or IP address of this host's API port, in addition to those from `coffer swarm
+    /// Hostname or IP address of this host's API port, in addition to those from `coffer cluster
     /// update --api-name`; may be repeated
     #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', value_parser = parse_name)]
     pub api_name: Vec<String>,
@@ -189,7 +190,7 @@ pub struct Args {
     #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
 
-    /// PEM server certificate for the API port with --tls-ca. Overrides `coffer swarm update
+    /// PEM server certificate for the API port with --tls-ca. Overrides `coffer cluster update
     /// --api-cert`, and is reloaded when it changes
     #[arg(long, env = "COFFERD_TLS_CERT", value_name = "FILE", requires = "tls_ca")]
     pub tls_cert: Option<PathBuf>,
@@ -266,9 +267,7 @@ fn parse_program(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 fn parse_interval(text: &str) -> Result<Duration, &'static str> {
-    let in_unit = |(unit, secs)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(secs);
-    let secs = [('s', 1), ('m', 60), ('h', 3_600), ('d', DAY_SECS)].into_iter().find_map(in_unit);
-    let secs = secs.filter(|secs| (1..=365 * DAY_SECS).contains(secs));
+    let secs = parse_duration_secs(text).filter(|secs| (1..=365 * DAY_SECS).contains(secs));
     secs.map(Duration::from_secs).ok_or("expected a duration from 1s to 365d, such as 90m or 24h")
 }
 

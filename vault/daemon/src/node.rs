@@ -1,4 +1,4 @@
-//! This node's daemon. It starts outside any cluster, and becomes a manager with `swarm init`.
+//! This node's daemon. It starts outside any cluster, and becomes a manager with `cluster init`.
 
 mod auto_unlock;
 mod description;
@@ -121,12 +121,12 @@ pub struct Inheritance {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error(
-        "This node is not a swarm manager. Use \"coffer swarm init\" or \"coffer swarm join\" to connect this node to swarm and try again."
+        "This node is not a swarm manager. Use \"coffer cluster init\" or \"coffer cluster join\" to connect this node to swarm and try again."
     )]
     NotInACluster,
     /// Matches Swarm's error message.
     #[error(
-        "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"coffer swarm unlock\" to unlock it."
+        "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"coffer cluster unlock\" to unlock it."
     )]
     Locked,
     /// Matches Swarm's error message.
@@ -261,7 +261,7 @@ impl Daemon {
             opened => (opened?, false),
         };
         if is_locked {
-            tracing::warn!("this manager is locked. Unlock it with: coffer swarm unlock");
+            tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
         let daemon = Self::assemble(config, delivery, is_locked);
         match found {

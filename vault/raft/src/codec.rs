@@ -8,7 +8,7 @@ mod backup;
 mod command;
 mod common;
 mod consul_kv;
-pub(crate) mod delivery;
+mod delivery;
 mod kv;
 mod new_value;
 mod node;

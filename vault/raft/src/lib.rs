@@ -28,7 +28,6 @@ pub const LOG_TARGET: &str = "openraft";
 pub use adopt::{IncompleteError, ViewReader, adopt};
 pub use codec::CodecError;
 pub use codec::audit::{report_from as audit_report_from, report_to as audit_report_to};
-pub use codec::delivery::{decode_volume_report, encode_volume_report};
 pub use consensus::{Consensus, ConsensusOptions, ProposeError};
 pub use deadline::with_call_deadline;
 pub use digests::Digests;

@@ -363,7 +363,7 @@ fn read_ports(
         if is_mesh {
             let named = if published == 0 { target } else { published };
             warnings.push(format!(
-                "port {named}: published only on the nodes that run a task, because this swarm has no routing mesh"
+                "port {named}: published only on the nodes that run a task, because this cluster has no routing mesh"
             ));
         }
         let protocol = match port.text("Protocol")?.as_str() {

@@ -3,6 +3,7 @@
 //! and `docker`, or to `container` if it is a container option.
 //!
 //! `objects` writes Docker's JSON for secrets, configs and nodes, which the CLI and the daemon share.
+//! `volume_report` encodes what nodes report about their volumes.
 
 mod certificate;
 mod container;
@@ -14,5 +15,6 @@ mod message_error;
 pub mod objects;
 pub mod request_json;
 mod service;
+pub mod volume_report;
 
 pub use service::Service;

@@ -163,7 +163,7 @@ fn fix(entry: &v1::TimelineEntry) -> String {
         }
         ("service" | "volume", name) => format!("coffer cert ps {}", quoted(name)),
         ("node", id) => format!("coffer node renew {}", quoted(id)),
-        ("cluster", _) => "coffer swarm ca --rotate".to_owned(),
+        ("cluster", _) => "coffer cluster ca --rotate".to_owned(),
         ("API", _) => "coffer access login-line --rotate".to_owned(),
         ("workloads", _) => "coffer cert ca".to_owned(),
         _ => format!("coffer cert ls --filter name={}", quoted(&entry.name)),

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use coffer_console::wording::access::additions;
 use coffer_core::access::Verdict;
 use coffer_core::id::ObjectId;
-use coffer_core::time::lifetime;
+use coffer_core::time::format_duration;
 
 use super::{AccessError, display};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};
@@ -52,7 +52,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
         let subject = request.binding.clone().unwrap_or_default().subject;
         format!(
             "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
-            lifetime(duration_secs)
+            format_duration(duration_secs)
         )
     } else {
         let (who, until) = (approvers.join(", "), human::to_the_second(request.until));
@@ -84,7 +84,7 @@ fn row(request: &AccessRequest) -> Row {
         binding.subject,
         binding.role,
         binding.names,
-        lifetime(request.duration_secs),
+        format_duration(request.duration_secs),
         request.status.clone(),
         request.reason.clone(),
         request.closed_by.clone(),
@@ -132,7 +132,7 @@ fn screen(request: &AccessRequest) -> String {
         binding.subject,
         binding.role,
         binding.names,
-        lifetime(request.duration_secs),
+        format_duration(request.duration_secs),
         request.reason,
         additions(request).join("\n  ")
     )

@@ -60,7 +60,7 @@ async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure>
     let (directory, id, hmac_key) = (created.directory.as_str(), &created.id, secret.as_str());
     if directory.is_empty() {
         out::error_line(
-            "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer swarm update --api-addr 0.0.0.0:2376",
+            "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer cluster update --api-addr 0.0.0.0:2376",
         );
     }
     if format.is_json() {
@@ -71,7 +71,7 @@ async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure>
     Ok(out::line(format_args!(
         "Directory:  {directory}\nKey ID:     {id}\nHMAC key:   {hmac_key}\n\n\
          The HMAC key is shown only once. The client must also trust the API port's CA:\n\n    \
-         coffer swarm api --ca > api.pem"
+         coffer cluster api --ca > api.pem"
     ))?)
 }
 

@@ -1,5 +1,6 @@
 //! `coffer cert profile`. The daemon validates profiles.
 
+use coffer_core::time::format_duration;
 use coffer_core::workload::limits::{MAX_TTL_DEFAULT_SECS, TTL_DEFAULT_SECS};
 use coffer_proto::v1::CertProfile;
 use serde::Serialize;
@@ -165,7 +166,5 @@ fn row(profile: CertProfile) -> Row {
 /// has different defaults.
 fn lifetime(configured: Option<u64>, default_secs: u64) -> String {
     let (secs, mark) = configured.map_or((default_secs, " (default)"), |secs| (secs, ""));
-    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
-    let (size, unit) = units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
-    format!("{}{unit}{mark}", secs / size)
+    format!("{}{mark}", format_duration(secs))
 }

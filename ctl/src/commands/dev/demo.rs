@@ -71,10 +71,13 @@ const RELOAD: Milestone = Milestone {
 
 /// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
-    step("1. Create a cluster with this node as its first manager.", "coffer swarm init")?;
+    step("1. Create a cluster with this node as its first manager.", "coffer cluster init")?;
     let (made, _) =
         client.init(String::new(), false, false, &ClusterSettingsArgs::default()).await?;
-    print_output(&format!("Swarm initialized: current node ({}) is now a manager.", made.node_id))?;
+    print_output(&format!(
+        "Cluster initialized: current node ({}) is now a manager.",
+        made.node_id
+    ))?;
 
     let secret_id = create_secret(client).await?;
     let service_id = create_service(client, secret_id).await?;

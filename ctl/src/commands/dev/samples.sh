@@ -41,9 +41,9 @@ grant shop-team reader db-*
 POLICY
 
 # Only an identity can request access, so the API port is open while Bob logs in.
-coffer swarm update --api-addr "$api"
+coffer cluster update --api-addr "$api"
 line=$(coffer access login-line | grep -o 'coffer://[^ ]*')
 coffer access token create --quiet bob | "$program" login "$line" --token-file -
 "$program" secret read db-password
 "$program" access request developer 'prod/shop/*' --for 1h --reason 'Order emails are bouncing'
-coffer swarm update --api-addr none
+coffer cluster update --api-addr none

@@ -259,7 +259,10 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
         PortStatus::OtherProcess(_, name)
             if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" =>
         {
-            Finding::fine(what, "Docker Swarm is using port 2377, so swarm init and join use 2378")
+            Finding::fine(
+                what,
+                "Docker Swarm is using port 2377, so cluster init and join use 2378",
+            )
         }
         PortStatus::OtherProcess(pid, name) => {
             Finding::bad(what, format!("{addr} is in use by {name} (process {pid})"), OTHER_PORT)

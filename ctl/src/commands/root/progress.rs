@@ -1,4 +1,4 @@
-//! The progress of a root CA rotation, for `swarm ca --rotate` and `swarm ca --status`.
+//! The progress of a root CA rotation, for `cluster ca --rotate` and `cluster ca --status`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

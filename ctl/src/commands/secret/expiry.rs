@@ -1,7 +1,7 @@
 //! A secret's expiry in requests, and in the output of `ls` and `inspect`.
 
 use coffer_core::secret::expiry::ExpiryTime;
-use coffer_core::time::{Timestamp, lifetime};
+use coffer_core::time::{Timestamp, format_duration};
 use coffer_proto::v1;
 use serde_json::{Value, json};
 
@@ -55,5 +55,5 @@ pub(super) fn pretty_lines(expiry: Option<v1::Expiry>) -> String {
 }
 
 fn setting(secs: u32) -> Option<String> {
-    (secs > 0).then(|| lifetime(secs.into()))
+    (secs > 0).then(|| format_duration(secs.into()))
 }

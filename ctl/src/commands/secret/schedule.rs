@@ -4,7 +4,7 @@ use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName};
 use coffer_core::secret::rotation::{PASSWORD_FIELD, RoundStep, Schedule, USERNAME_FIELD, Users};
-use coffer_core::time::lifetime;
+use coffer_core::time::format_duration;
 use coffer_core::words::quoted;
 use coffer_proto::v1::{self, RotationStatus};
 use serde_json::{Value, json};
@@ -111,12 +111,12 @@ pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
 pub(super) fn json(status: &RotationStatus) -> Value {
     let time = |at| (at != 0).then(|| human::rfc3339(at));
     json!({
-        "Every": lifetime(status.every_secs),
+        "Every": format_duration(status.every_secs),
         "Job": status.job,
         "Users": status.users,
         "Canary": status.canary,
         "Length": status.length,
-        "Timeout": lifetime(status.timeout_secs),
+        "Timeout": format_duration(status.timeout_secs),
         "Author": status.author,
         "Paused": status.is_paused,
         "Step": status.step,
@@ -132,9 +132,10 @@ pub(super) fn json(status: &RotationStatus) -> Value {
 pub(super) fn pretty(status: &RotationStatus) -> String {
     let time = |at, none: &str| if at == 0 { none.to_owned() } else { human::to_the_second(at) };
     let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
-    let timeout = if status.job.is_empty() { String::new() } else { lifetime(status.timeout_secs) };
+    let timeout =
+        if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
     let rows = [
-        ("Every:", lifetime(status.every_secs)),
+        ("Every:", format_duration(status.every_secs)),
         ("Job:", status.job.clone()),
         ("Job timeout:", timeout),
         ("Users:", status.users.clone()),

@@ -15,7 +15,7 @@ fn access_state_survives_rotation_restart_and_restore() {
     let alice = Person::new("alice").invited(&old, "--role reader --names db");
     as_root(&old, "access revoke local:coffer developer *");
     let bindings = as_root(&old, "access ls");
-    for line in [&["swarm", "rotate-keys"][..], &["swarm", "ca", "--rotate", "-q"]] {
+    for line in [&["cluster", "rotate-keys"][..], &["cluster", "ca", "--rotate", "-q"]] {
         assert_eq!(old.coffer(line).code, Some(0), "{line:?}");
     }
     daemon.kill();

@@ -13,7 +13,7 @@ use super::{Empty, wait_settled};
 /// Returns the kind, node and serial number of each certificate in a manager's log.
 fn log(node: &Node) -> Vec<[String; 3]> {
     let format = "{{.Kind}}|{{.Node}}|{{.Serial}}";
-    let output = node.coffer(&["swarm", "ca", "log", "--format", format]).assert_ok();
+    let output = node.coffer(&["cluster", "ca", "log", "--format", format]).assert_ok();
     let fields = |line: &str| {
         let mut fields = line.split('|').map(str::to_owned);
         std::array::from_fn(|_| fields.next().unwrap_or_default())
@@ -22,7 +22,7 @@ fn log(node: &Node) -> Vec<[String; 3]> {
 }
 
 fn verified(node: &Node) -> String {
-    node.coffer(&["swarm", "ca", "log", "--verify"]).assert_ok().trim().to_owned()
+    node.coffer(&["cluster", "ca", "log", "--verify"]).assert_ok().trim().to_owned()
 }
 
 /// The test uses a stolen root key to sign a manager certificate without the managers' knowledge.
@@ -96,7 +96,7 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
     daemons.push(nodes[2].start());
     wait_settled(&nodes);
     assert_eq!(verified(&nodes[2]), head);
-    let page = ["swarm", "ca", "log", "-n", "1", "--before", "3", "--format", "{{.Node}}"];
+    let page = ["cluster", "ca", "log", "-n", "1", "--before", "3", "--format", "{{.Node}}"];
     assert_eq!(nodes[1].coffer(&page).assert_ok().trim(), ids[0]);
 
     let gone = first[3][2].to_uppercase();
@@ -116,9 +116,10 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
 /// signature.
 fn revoked(node: &Node) -> String {
     let [list, root] = ["crl.pem", "root.pem"].map(|name| node.scratch().path(name));
-    std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).assert_ok())
+    std::fs::write(&list, node.coffer(&["cluster", "ca", "crl"]).assert_ok())
         .expect("the file is writable");
-    std::fs::write(&root, node.coffer(&["swarm", "ca"]).assert_ok()).expect("the file is writable");
+    std::fs::write(&root, node.coffer(&["cluster", "ca"]).assert_ok())
+        .expect("the file is writable");
     needs::programs(&["openssl"]);
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);

@@ -24,7 +24,7 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     let peer = Impostor::of(&nodes[2]);
     let keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
     assert!(nodes[..2].iter().any(|node| keyring(node).is_ok()), "the copy has the peer key");
-    let rotated = nodes[0].coffer(&["swarm", "ca", "--rotate", "--compromised"]);
+    let rotated = nodes[0].coffer(&["cluster", "ca", "--rotate", "--compromised"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     // Give the attacker the new root certificate, which is public.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
@@ -58,7 +58,7 @@ fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let demoted = |node: &Node| node.coffer(&["node", "demote", &own]).code == Some(0);
     wait_until("the manager is demoted", || demoted(&nodes[0]));
     wait_listed(&nodes[0], &own, "Down");
-    assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate"]).code, Some(0));
+    assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate"]).code, Some(0));
     let returns = || {
         let copy = Impostor::with(&nodes[2], &copied).by_key_only();
         request_certificate(&copy, &nodes[0], &request(), "")

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::{Empty, wait_settled};
 
-const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
+const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 
 fn remove(by: &Node, node_id: &str) {
     wait_for_write(by);
@@ -135,7 +135,7 @@ fn planted_data_key_is_unused_after_manager_removal() {
     victim.coffer(&["node", "demote", &impostor.id()]).succeeded();
     wait_until("the removal generates a new data key", || is_replaced(&old));
     let old = others();
-    victim.coffer(&["swarm", "rotate-keys"]).succeeded();
+    victim.coffer(&["cluster", "rotate-keys"]).succeeded();
     wait_until("a rotation on a single manager generates a new data key", || is_replaced(&old));
     daemons.into_iter().for_each(Daemon::kill);
     let _daemon = victim.start();

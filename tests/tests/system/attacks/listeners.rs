@@ -102,7 +102,7 @@ fn daemon_recovers_from_descriptor_exhaustion() {
         };
     }
     let daemon = Daemon::start(&node, limited);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let open = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count);
     let mut taken = Vec::new();
     wait_until("there are no descriptors left", || {

@@ -60,7 +60,7 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
     assert_eq!(names(stays[0]), "after\nbefore\n");
     assert_eq!((voters(stays[0]), listed(stays[0], &gone_id)), (2, String::new()));
     // The machine can rejoin as a new node.
-    gone.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    gone.coffer(&["cluster", "leave", "--force"]).assert_ok();
     join(gone, stays[1], &token(stays[1], "manager")).assert_ok();
     assert_ne!(id(gone), gone_id);
     wait_until("the rejoined node lists both secrets", || names(gone) == "after\nbefore\n");
@@ -83,7 +83,7 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
     // Pause the other managers, because the command is rejected while they respond.
     let others = [&daemons[lead], &daemons[(lead + 2) % 3]];
     others.iter().for_each(|daemon| daemon.signal(Signal::STOP));
-    forced.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
+    forced.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_ok();
     others.iter().for_each(|daemon| daemon.signal(Signal::CONT));
     forced.secret("in-the-new", b"value");
     stays[0].secret("in-the-old", b"value");

@@ -176,7 +176,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
-    let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer swarm ca --rotate");
+    let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
     assert!(!asks(&nodes[0]));
     let (gone, own) = (&nodes[1], membership(&nodes[0]));
@@ -186,7 +186,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     wait_listed(&nodes[0], &gone_id, "Down");
     nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     assert!(asks(&nodes[0]), "status should recommend a rotation until one is done");
-    assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate", "-q"]).code, Some(0));
+    assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate", "-q"]).code, Some(0));
     assert!(!asks(&nodes[0]));
     let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
     for impostor in [&disk, &Impostor::with(&nodes[0], &forged)] {
@@ -223,7 +223,7 @@ fn join_token_is_not_sent_to_a_substituted_manager() {
     let between = between.expect("a port is free");
     let _daemon = nodes[2].start();
     let token = token(&nodes[0], "worker");
-    let joined = nodes[2].coffer(&["swarm", "join", "--token", &token, &between]);
+    let joined = nodes[2].coffer(&["cluster", "join", "--token", &token, &between]);
     assert_eq!(joined.code, Some(1), "{joined:?}");
     assert!(joined.stderr.contains("has an unknown key"), "{joined:?}");
     assert!(count.load(Ordering::SeqCst) > 1, "the node was never routed to the second manager");

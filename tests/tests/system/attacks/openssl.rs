@@ -60,7 +60,7 @@ fn strict_openssl_trusts_manager_certificates() {
     for change in [&[][..], &brought, &["--compromised"]] {
         let (before, began) = (token(&nodes[0], "worker"), Instant::now());
         if !change.is_empty() {
-            let rotate = ["swarm", "ca", "--rotate", "-q"];
+            let rotate = ["cluster", "ca", "--rotate", "-q"];
             let run = nodes[0].coffer(&[&rotate[..], change].concat());
             assert_eq!(run.code, Some(0), "{run:?}");
             assert!(began.elapsed() < Duration::from_mins(1), "{:?}", began.elapsed());
@@ -68,11 +68,11 @@ fn strict_openssl_trusts_manager_certificates() {
             assert!(refused.stderr.contains("does not match fingerprint"), "{refused:?}");
         }
         wait_until("both managers show the same root CA", || {
-            let shown = managers.iter().map(|node| node.coffer(&["swarm", "ca"]).assert_ok());
+            let shown = managers.iter().map(|node| node.coffer(&["cluster", "ca"]).assert_ok());
             shown.collect::<std::collections::BTreeSet<_>>().len() == 1
         });
         let root = nodes[0].scratch().path("root.pem");
-        std::fs::write(&root, nodes[0].coffer(&["swarm", "ca"]).assert_ok())
+        std::fs::write(&root, nodes[0].coffer(&["cluster", "ca"]).assert_ok())
             .expect("the file is writable");
         for node in managers {
             check_with_openssl(node, &root);

@@ -65,7 +65,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
         assert!(!swarm.contains(&of_managers), "the managers' token is shown");
 
         // Commands that cannot escalate privileges are still allowed.
-        assert_eq!(operator.coffer(&["swarm", "join-token", "-q", "worker"]).word(), of_workers);
+        assert_eq!(operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(), of_workers);
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
         operator.coffer(&["node", "update", "--availability", "pause", &worker]).assert_ok();
     }

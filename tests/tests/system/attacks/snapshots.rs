@@ -86,9 +86,9 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
     wait_settled(&nodes);
     // Each manager writes a snapshot after a key rotation.
     nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
-    nodes[0].coffer(&["swarm", "rotate-keys"]).assert_ok();
+    nodes[0].coffer(&["cluster", "rotate-keys"]).assert_ok();
     let foreign_daemon = foreign.start_cluster();
-    foreign.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    foreign.coffer(&["cluster", "rotate-keys"]).assert_ok();
     let (own, foreign) = (newest(&nodes[2]), newest(&foreign));
     drop(foreign_daemon);
     let impostor = Impostor::of(&nodes[2]);

@@ -39,7 +39,7 @@ const ACCEPTED_BY_SCAN: [(&str, &str); 2] = [
     ("engine_problem", "concerns the machine's own OpenSSL"),
     (
         "cert_revocation",
-        "nodes check revocation against node records; other clients use `coffer swarm ca crl`",
+        "nodes check revocation against node records; other clients use `coffer cluster ca crl`",
     ),
 ];
 
@@ -107,8 +107,8 @@ fn third_party_tools_accept_manager_certificates_and_tls() {
     let write = |name, text: String| {
         fs::write(tls_tools.at.join(name), text).expect("the file is writable")
     };
-    write("root.pem", node.coffer(&["swarm", "ca"]).assert_ok());
-    write("crl.pem", node.coffer(&["swarm", "ca", "crl"]).assert_ok());
+    write("root.pem", node.coffer(&["cluster", "ca"]).assert_ok());
+    write("crl.pem", node.coffer(&["cluster", "ca", "crl"]).assert_ok());
     write("leaf.pem", credentials(&node).chain);
     let scan = begin_scan(&tls_tools);
     check_with_gnutls(&tls_tools);
@@ -299,9 +299,9 @@ fn cfssl_signs(tls_tools: &TlsTools<'_>) {
         &url,
     ]);
     assert_eq!(run.code, Some(0), "{run:?}");
-    let shown = tls_tools.node.coffer(&["swarm", "ca", "bundle"]).assert_ok();
+    let shown = tls_tools.node.coffer(&["cluster", "ca", "bundle"]).assert_ok();
     assert_eq!(shown, fs::read_to_string(root).expect("ca.pem exists"));
-    let left = tls_tools.node.coffer(&["swarm", "ca", "--rotate"]);
+    let left = tls_tools.node.coffer(&["cluster", "ca", "--rotate"]);
     let is_vouched = !left.stdout.contains("cannot be cross-signed");
     assert!(left.code == Some(0) && is_vouched, "CFSSL should cross-sign the new root: {left:?}");
 }

@@ -61,7 +61,7 @@ fn create(node: &Node, more: &[&str]) -> String {
 }
 
 fn listed(node: &Node, format: &str) -> String {
-    node.coffer(&["swarm", "join-token", "ls", "--format", format]).assert_ok().trim().to_owned()
+    node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok().trim().to_owned()
 }
 
 fn assert_no_token(answer: Result<String, Status>, why: &str) {
@@ -136,7 +136,7 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let format = "{{.ID}} {{.Status}}";
     let good =
         listed(node, format).lines().find_map(|line| line.strip_suffix(" good").map(str::to_owned));
-    node.coffer(&["swarm", "join-token", "revoke", &good.expect("the token is listed")])
+    node.coffer(&["cluster", "join-token", "revoke", &good.expect("the token is listed")])
         .assert_ok();
     shown(&revoked, "revoked");
     assert_no_token(

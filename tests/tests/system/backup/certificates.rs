@@ -24,7 +24,7 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     old.coffer(&[&create[..], &[script]].concat()).assert_ok();
     let (key, _) = old.logs_with("web", "END PRIVATE KEY");
     let line = key.lines().nth(2).and_then(|line| line.split(' ').next_back()).unwrap();
-    old.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    old.coffer(&["cluster", "rotate-keys"]).assert_ok();
     assert_eq!(files_with(&[Marker::of(line.as_bytes())], &old.state_dir()).0, [""; 0]);
 
     let (backup, _new) = (text(&save(&old, "cluster.age")), new.start());

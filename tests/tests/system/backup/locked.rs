@@ -14,7 +14,7 @@ fn key_in(output: &str) -> String {
 }
 
 fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
-    node.coffer_reading(&["swarm", "unlock"], format!("{key}\n").as_bytes())
+    node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes())
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn restored_cluster_gets_a_new_unlock_key() {
     let new = Node::for_test();
     let daemon = old.start_cluster();
     old.secret("pw", b"behind a lock");
-    let before = key_in(&old.coffer(&["swarm", "update", "--autolock=true"]).stdout);
+    let before = key_in(&old.coffer(&["cluster", "update", "--autolock=true"]).stdout);
     let backup = text(&save(&old, "locked.age"));
     daemon.stop();
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
@@ -33,7 +33,7 @@ fn restored_cluster_gets_a_new_unlock_key() {
     assert!(output.contains("The unlock key has also been rotated."), "{output}");
     let after = key_in(&output);
     assert_ne!(after, before);
-    assert_eq!(new.coffer(&["swarm", "unlock-key", "-q"]).assert_ok().trim(), after);
+    assert_eq!(new.coffer(&["cluster", "unlock-key", "-q"]).assert_ok().trim(), after);
     other.stop();
 
     let other = new.start();
@@ -48,7 +48,7 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let old = Node::for_test();
     let new = Node::for_test();
     let _old = old.start();
-    let before = key_in(&old.coffer(&["swarm", "init", "--autolock"]).assert_ok());
+    let before = key_in(&old.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     let backup = text(&save(&old, "locked.age"));
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
@@ -58,5 +58,5 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let _daemon = new.start();
     new.coffer(&["secret", "ls"]).assert_ok();
     assert!(new.coffer(&["status"]).stdout.contains("a new unlock key is pending"));
-    assert_ne!(key_in(&new.coffer(&["swarm", "unlock-key"]).stdout), before);
+    assert_ne!(key_in(&new.coffer(&["cluster", "unlock-key"]).stdout), before);
 }

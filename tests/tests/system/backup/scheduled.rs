@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{IDENTITY, OTHER, RECIPIENT, file};
 
 const UPDATE: [&str; 6] =
-    ["swarm", "update", "--backup-every", "2s", "--backup-recipient", RECIPIENT];
+    ["cluster", "update", "--backup-every", "2s", "--backup-recipient", RECIPIENT];
 
 fn backups(node: &Node) -> Value {
     status(node).map_or(Value::Null, |status| status["Backups"].clone())
@@ -74,7 +74,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
         let files = files(&dir);
         files.len() <= 3 && !files.contains(&first)
     });
-    nodes[0].coffer(&["swarm", "update", "--backup-every", "0"]).assert_ok();
+    nodes[0].coffer(&["cluster", "update", "--backup-every", "0"]).assert_ok();
     wait_until("the schedule is disabled", || backups(&nodes[1])["IntervalSecs"] == 0);
     wait_until("two backups and no partial file remain", || {
         let all = fs::read_dir(&dir).unwrap().count();
@@ -140,7 +140,7 @@ fn invalid_backup_schedule_is_rejected() {
             "invalid backup interval of 1 s",
         ),
     ] {
-        let run = node.coffer(&[&["swarm", "update"], args].concat());
+        let run = node.coffer(&[&["cluster", "update"], args].concat());
         assert_eq!(run.code, Some(1), "{run:?}");
         assert!(run.stderr.contains(expected), "{expected}: {run:?}");
     }

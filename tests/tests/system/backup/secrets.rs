@@ -20,7 +20,7 @@ fn individual_secrets_are_restored_as_new_versions() {
     }
     Client::socket(&node).post("coffer/metadata/db", &json!({"cas_required": true})).expect(204);
     as_root(&node, "secret rm --purge prod/key");
-    as_root(&node, "swarm rotate-keys");
+    as_root(&node, "cluster rotate-keys");
 
     let restore = |only| node.coffer(&words(&format!("backup restore -i {key} {only} {backup}")));
     refused(restore("--only db --only typo"), "no secret named 'typo'");

@@ -120,12 +120,12 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
         if is_root() { format!("(process {})", std::process::id()) } else { String::new() };
     let taken = TcpListener::bind(&address).unwrap();
     let daemon = node.start();
-    let run = node.coffer(&["swarm", "init"]);
+    let run = node.coffer(&["cluster", "init"]);
     for part in [format!("{address} is already in use").as_str(), &holder, "--listen-addr"] {
         assert!(run.code == Some(1) && run.stderr.contains(part), "{part}: {run:?}");
     }
     drop(taken);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
     let _taken = TcpListener::bind(&address).unwrap();
     refused(&node, node.cofferd(), &format!("{address} is already in use"));

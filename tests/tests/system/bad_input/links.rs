@@ -37,7 +37,7 @@ fn host_symlinks_do_not_redirect_secrets() {
     {
         let daemon = Daemon::start(&node, on_another_host(&layout, &node.cofferd()));
         if count == 0 {
-            node.coffer(&["swarm", "init"]).assert_ok();
+            node.coffer(&["cluster", "init"]).assert_ok();
             node.secret("pw", b"the value");
         }
         let name = format!("web-{count}");

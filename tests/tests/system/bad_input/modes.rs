@@ -22,7 +22,7 @@ fn files_are_private_with_a_restrictive_umask() {
 fn check_modes_with_umask(umask: &str) {
     let node = Node::for_test();
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"value");
     node.service("web", &["pw"], "umask; exec sleep 1000");
     node.logs_with("web", "0022");

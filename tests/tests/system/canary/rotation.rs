@@ -26,7 +26,7 @@ fn rotated_and_rejected_values_do_not_leak() {
 
 fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     let daemon = start_with_trace_logs(node, "text");
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let value = |at: usize| markers[at].text().as_bytes();
     let mut output = Vec::new();
     let mut run = |args: &[&str], at: usize| {
@@ -62,7 +62,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(all.as_bytes())));
     assert_no_leaks(node, markers, "after rotating");
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     let keyring = || KeyFiles::of(node).keyring;
     wait_until("one epoch is left", || keyring().epochs().map(|epoch| epoch.0).eq([2]));
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
@@ -76,13 +76,13 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
 fn tokens_and_keys_do_not_leak() {
     let node = Node::for_test();
     let daemon = start_with_trace_logs(&node, "json");
-    node.coffer(&["swarm", "init"]).assert_ok();
-    let token = |role| node.coffer(&["swarm", "join-token", "-q", role]).word();
+    node.coffer(&["cluster", "init"]).assert_ok();
+    let token = |role| node.coffer(&["cluster", "join-token", "-q", role]).word();
     let secret = |token: &str| token.rsplit('-').next().map(str::as_bytes).map(Marker::of).unwrap();
     let mut markers = vec![secret(&token("worker")), secret(&token("manager"))];
     let before = KeyFiles::of(&node);
     markers.push(Marker::of(before.keyring.newest().bytes));
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
         KeyFiles::of(&node).keyring.epochs().map(|epoch| epoch.0).eq([2])
     });

@@ -90,7 +90,7 @@ pub(super) struct Server {
 impl Server {
     /// Waits until the manager serves ACME.
     pub(super) fn of(node: &Node) -> Self {
-        let (ca, mut roots) = (as_root(node, "swarm api --ca") + "\n", RootCertStore::empty());
+        let (ca, mut roots) = (as_root(node, "cluster api --ca") + "\n", RootCertStore::empty());
         roots.add(pem_to_der(&ca).unwrap().remove(0).into()).unwrap();
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let server = Self { addr: api_addr(node), host: api_addr(node), ca, tls: Arc::new(tls) };

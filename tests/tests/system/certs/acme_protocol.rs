@@ -337,7 +337,7 @@ fn state_survives_key_rotation_and_restart() {
     let request = client.sign("new-order", &identifiers(WWW).to_string(), json!({}));
     let (order, nonce) = (server.post("new-order", &request).json(201), server.nonce());
     // The rotation writes a snapshot before it destroys the old key.
-    node.coffer(&words("swarm rotate-keys")).succeeded();
+    node.coffer(&words("cluster rotate-keys")).succeeded();
     cluster::wait_for_newer_key(&[&node], 1);
     daemon.stop();
     let _daemon = node.start();

@@ -57,15 +57,15 @@ fn every_manager_follows_the_api_port_setting() {
     first.logs_with("web", "started");
     let tasks = as_root(first, "service ps -q web");
     assert!(!nodes.iter().any(is_open));
-    refused(first.coffer(&words("swarm api --ca")), "coffer swarm update --api-addr");
-    refused(first.coffer(&words("access invite alice")), "coffer swarm update --api-addr");
+    refused(first.coffer(&words("cluster api --ca")), "coffer cluster update --api-addr");
+    refused(first.coffer(&words("access invite alice")), "coffer cluster update --api-addr");
 
     let other_program = TcpListener::bind(api_addr(second)).unwrap();
     let problem = format!("cannot listen on {}", api_addr(second));
-    let update = first.coffer(&["swarm", "update", "--api-addr", "2376", "--api-name", NAME]);
+    let update = first.coffer(&["cluster", "update", "--api-addr", "2376", "--api-name", NAME]);
     assert!(update.stdout.contains(&api_addr(first)), "{update:?}");
     refused(update, &problem);
-    let ca = as_root(first, "swarm api --ca");
+    let ca = as_root(first, "cluster api --ca");
     assert!(serves(first, &ca));
     wait_until("both managers warn", || warns(first, &problem) && warns(second, &problem));
     drop(other_program);
@@ -77,12 +77,12 @@ fn every_manager_follows_the_api_port_setting() {
     cluster::demote(first, &worker);
     wait_until("the demoted manager stops listening", || !is_open(third));
 
-    refused(first.coffer(&words("swarm update --api-addr 203.0.113.9:2376")), "cannot listen");
+    refused(first.coffer(&words("cluster update --api-addr 203.0.113.9:2376")), "cannot listen");
     assert!(serves(first, &ca), "a mistake must not close the old address");
     let moved = api_addr(first).replace(":2376", ":2375");
-    assert!(as_root(second, "swarm update --api-addr 2375").contains(&moved));
+    assert!(as_root(second, "cluster update --api-addr 2375").contains(&moved));
     assert!(TcpStream::connect(&moved).is_ok() && !nodes.iter().any(is_open));
-    as_root(second, "swarm update --api-addr none");
+    as_root(second, "cluster update --api-addr none");
     assert!(TcpStream::connect(&moved).is_err());
     assert_eq!(as_root(first, "service ps -q web"), tasks);
 }
@@ -92,15 +92,15 @@ fn every_manager_follows_the_api_port_setting() {
 fn api_port_opens_after_init_and_after_unlocking() {
     let [node] = nodes();
     let daemon = node.start();
-    as_root(&node, &format!("swarm init --autolock --api-addr 2376 --api-name {NAME}"));
-    let (ca, key) = (as_root(&node, "swarm api --ca"), as_root(&node, "swarm unlock-key -q"));
+    as_root(&node, &format!("cluster init --autolock --api-addr 2376 --api-name {NAME}"));
+    let (ca, key) = (as_root(&node, "cluster api --ca"), as_root(&node, "cluster unlock-key -q"));
     assert!(serves(&node, &ca));
     daemon.stop();
     let _daemon = node.start();
     assert!(!is_open(&node));
-    node.coffer_reading(&words("swarm unlock"), key.as_bytes()).succeeded();
+    node.coffer_reading(&words("cluster unlock"), key.as_bytes()).succeeded();
     wait_until("the unlocked manager listens", || serves(&node, &ca));
-    as_root(&node, "swarm update --api-name none");
+    as_root(&node, "cluster update --api-name none");
     assert!(is_open(&node) && !serves(&node, &ca));
 }
 
@@ -113,7 +113,7 @@ fn operators_certificate_is_reloaded_when_rotated() {
     for (name, value) in [("cert", &old), ("key", &old_key), ("other", &new_key)] {
         node.secret(name, value.as_bytes());
     }
-    let update = |flags| node.coffer(&words(&format!("swarm update --api-addr 2376 {flags}")));
+    let update = |flags| node.coffer(&words(&format!("cluster update --api-addr 2376 {flags}")));
     refused(update("--api-cert cert --api-key other"), "does not match");
     refused(update("--api-cert cert"), "PEM key");
     refused(update("--api-cert missing"), "not found");
@@ -124,7 +124,7 @@ fn operators_certificate_is_reloaded_when_rotated() {
     refused(update("--api-cert expired --api-key key"), "has expired");
     assert!(!is_open(&node));
     update("--api-cert cert --api-key key").assert_ok();
-    assert_eq!(as_root(&node, "swarm api --ca"), old.trim());
+    assert_eq!(as_root(&node, "cluster api --ca"), old.trim());
     assert!(serves(&node, &old));
     refused(node.coffer(&words("secret rm key")), "in use by the API port");
 
@@ -141,7 +141,7 @@ fn operators_certificate_is_reloaded_when_rotated() {
     assert!(serves(&node, &new) && !serves(&node, &old) && !warns(&node, "does not match"));
 
     update("--api-cert none --api-name vault.example").assert_ok();
-    assert!(serves(&node, &as_root(&node, "swarm api --ca")) && !serves(&node, &new));
+    assert!(serves(&node, &as_root(&node, "cluster api --ca")) && !serves(&node, &new));
     node.coffer(&words("secret rm key")).succeeded();
 }
 
@@ -152,16 +152,16 @@ fn only_admins_can_change_the_api_port() {
     let _daemon = node.start_cluster();
     let both = || <[String; 2]>::from(pair()).concat().into_bytes();
     node.secret("tls", &both());
-    as_root(&node, "swarm update --api-addr 2376 --api-cert tls");
+    as_root(&node, "cluster update --api-addr 2376 --api-cert tls");
     let admin = Person::new("alice").invited(&node, "--role admin --names * --yes");
     let developer = Person::new("bob").invited(&node, "--role developer --names tls");
     admin.coffer_reading("secret rotate tls -", &both()).succeeded();
     refused(developer.coffer_reading("secret rotate tls -", &both()), "API port's certificate");
     refused(developer.coffer("secret rollback tls"), "API port's certificate");
     refused(developer.coffer("secret destroy tls --version 1 --yes"), "API port's certificate");
-    refused(developer.coffer("swarm update --api-addr none"), "may");
+    refused(developer.coffer("cluster update --api-addr none"), "may");
     // The connection outlives the port for long enough to deliver the result.
-    assert!(admin.coffer("swarm update --api-addr none").assert_ok().contains("off"));
+    assert!(admin.coffer("cluster update --api-addr none").assert_ok().contains("off"));
     assert!(!is_open(&node));
 }
 
@@ -170,8 +170,8 @@ fn only_admins_can_change_the_api_port() {
 fn anonymous_requests_are_limited_in_size_and_number() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
-    let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
+    as_root(&node, &format!("cluster update --api-addr 2376 --api-name {NAME}"));
+    let (ca, addr) = (as_root(&node, "cluster api --ca"), api_addr(&node));
     let status = |args: String| curl(&node, &ca, &format!("-i https://{NAME}/ {args}")).stdout;
     assert!(status(format!("-d {}", "x".repeat(64 << 10))).contains("HTTP/1.1 401"));
     assert!(status(format!("-d x{}", "x".repeat(64 << 10))).contains("HTTP/1.1 413"));
@@ -200,8 +200,8 @@ fn anonymous_requests_are_limited_in_size_and_number() {
 fn roots_and_revocation_lists_are_public() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    as_root(&node, &format!("swarm update --api-addr 2376 --api-name {NAME}"));
-    let (ca, addr) = (as_root(&node, "swarm api --ca"), api_addr(&node));
+    as_root(&node, &format!("cluster update --api-addr 2376 --api-name {NAME}"));
+    let (ca, addr) = (as_root(&node, "cluster api --ca"), api_addr(&node));
     for path in ["/certs/crl.pem", "/certs/ca.pem"] {
         assert_eq!(http_get(&addr, path).status, 404, "a download must not create the CA");
     }
@@ -242,7 +242,7 @@ fn workload_certificates_cannot_log_in() {
     // The certificate comes from another cluster, so this one has no record of it.
     let (daemon, _other) = (node.start_cluster(), issuer.start_cluster());
     fs::write(node.scratch().path("CA"), as_root(&issuer, "cert roots")).unwrap();
-    as_root(&node, "swarm update --api-addr 2376");
+    as_root(&node, "cluster update --api-addr 2376");
     let web = node.scratch().path("web").display().to_string();
     as_root(&issuer, &format!("cert issue web --use client -o {web}"));
     let ping = format!("-i --cert {web}/cert.pem --key {web}/key.pem https://{NAME}/_ping");

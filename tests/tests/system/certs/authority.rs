@@ -187,7 +187,7 @@ fn a_chain_under_the_node_root_is_refused() {
     let (_daemon, sh) = (node.start_cluster(), Shell(&node));
     // The nodes' root cannot have domain components in its name.
     sh.ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
-    sh.ok("coffer swarm ca --rotate -d --ca-cert root.pem --ca-key root.key");
+    sh.ok("coffer cluster ca --rotate -d --ca-cert root.pem --ca-key root.key");
     sh.fails("cat issuing.pem root.pem | coffer cert ca import --key issuing.key -", "nodes' root");
 }
 

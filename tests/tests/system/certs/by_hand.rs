@@ -20,7 +20,7 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
     assert!(sh.trusts("web/ca.pem", "web/cert.pem", "web.coffer.internal"));
     assert!(!sh.trusts("web/ca.pem", "web/cert.pem", "www.shop.example"));
     sh.fails("verify web/cert.pem web/ca.pem -purpose sslclient", "certificate purpose");
-    sh.ok("coffer swarm ca > nodes.pem");
+    sh.ok("coffer cluster ca > nodes.pem");
     assert!(!sh.trusts("nodes.pem", "web/cert.pem", "web"));
 
     sh.prints("openssl x509 -in web/cert.pem -noout -serial", &web.to_uppercase());

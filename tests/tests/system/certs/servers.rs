@@ -201,7 +201,7 @@ fn serves_throughout(server: &Server) {
     let root = debian_image(server.image.0, server.image.1);
     let (daemon, address) = (start_with_mount(&node, root.to_str().unwrap()), own_address());
     let _logs = LogsOnFailure(&node);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     server.start(&node, &address);
     let bundle = node.coffer(&["cert", "roots"]).assert_ok();
     let first = wait_for("the server responds", || server.request(&address, &bundle).ok());

@@ -51,7 +51,7 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
     let mut command = node.cofferd();
     command.env("PATH", "/nonexistent");
     let daemon = coffer_tests::Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).succeeded();
     let load = |id| read_credential(request_credential(&node, "shop.service", id));
     let renewed = || {

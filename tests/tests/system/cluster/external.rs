@@ -6,17 +6,17 @@ use coffer_tests::cluster::{id, join, nodes, token};
 use coffer_tests::{Authority, Node, Run};
 
 fn root(node: &Node) -> String {
-    node.coffer(&["swarm", "ca"]).assert_ok()
+    node.coffer(&["cluster", "ca"]).assert_ok()
 }
 
 /// Configures the external CAs that sign certificates on behalf of the current root CA.
 fn sign_by(node: &Node, specs: &[String]) -> Run {
-    let mut args = vec!["swarm", "update"];
+    let mut args = vec!["cluster", "update"];
     specs.iter().for_each(|spec| args.extend(["--external-ca", spec]));
     node.coffer(&args)
 }
 
-/// Starts with an external CA at `swarm init`, tries a misbehaving one, and finally rotates to a
+/// Starts with an external CA at `cluster init`, tries a misbehaving one, and finally rotates to a
 /// root CA that the managers hold.
 #[test]
 #[ignore = "slow: run .ci/run"]
@@ -27,7 +27,7 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     let own = fs::read_to_string(authority.root()).expect("the root certificate exists");
     let good = authority.spec("sign");
     let spec = format!("{good},cacert={}", authority.root().display());
-    let made = first.coffer(&["swarm", "init", "--external-ca", &spec]);
+    let made = first.coffer(&["cluster", "init", "--external-ca", &spec]);
     assert_eq!(made.code, Some(0), "{made:?}");
     assert_eq!(root(&first), own);
     assert!(
@@ -62,9 +62,9 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
         "the external CA should sign the joining node's certificate"
     );
     let joined = id(&second);
-    second.coffer(&["swarm", "leave"]).assert_ok();
+    second.coffer(&["cluster", "leave"]).assert_ok();
     first.coffer(&["node", "rm", "--force", &joined]).assert_ok();
-    let list = first.coffer(&["swarm", "ca", "crl"]);
+    let list = first.coffer(&["cluster", "ca", "crl"]);
     assert!(list.stderr.contains("the root key is held by an external CA"), "{list:?}");
 
     // The backup has no root CA key either, so the restoring node contacts the CA before it has a
@@ -77,11 +77,11 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     assert_eq!(restored.code, Some(0), "{restored:?}");
     assert_eq!(root(&third), own);
 
-    let left = first.coffer(&["swarm", "ca", "--rotate"]);
+    let left = first.coffer(&["cluster", "ca", "--rotate"]);
     assert_eq!(left.code, Some(0), "{left:?}");
     let is_vouched = !left.stdout.contains("cannot be cross-signed");
     assert!(is_vouched, "the external CA should cross-sign the new root: {left:?}");
     assert_ne!(root(&first), own);
     // The managers hold the new root's key.
-    assert!(first.coffer(&["swarm", "ca", "crl"]).assert_ok().contains("X509 CRL"));
+    assert!(first.coffer(&["cluster", "ca", "crl"]).assert_ok().contains("X509 CRL"));
 }

@@ -17,10 +17,10 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
         daemons[other].take().unwrap().kill();
     }
     let left = &nodes[left];
-    let asked = left.coffer(&["swarm", "init", "--force-new-cluster"]);
+    let asked = left.coffer(&["cluster", "init", "--force-new-cluster"]);
     assert!(asked.code == Some(1) && asked.stderr.contains("pass --yes"), "{asked:?}");
     assert!(asked.stdout.contains("1 secret,"), "the output should summarize the state: {asked:?}");
-    let forced = left.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
+    let forced = left.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_ok();
     assert!(forced.contains("is now a manager"), "{forced}");
     let names = || left.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names(), "kept\n");
@@ -32,9 +32,9 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     wait_until("the old manager reports no leader", || back.coffer(&["status"]).code == Some(2));
     assert!(listed(left, &old).starts_with("Down"), "{}", listed(left, &old));
     assert_eq!(voters(left), 1);
-    assert_eq!(back.coffer(&["swarm", "leave", "--force"]).word(), "Node left the swarm.");
+    assert_eq!(back.coffer(&["cluster", "leave", "--force"]).word(), "Node left the cluster.");
     let output = join(back, left, &token(left, "manager")).word();
-    assert_eq!(output, "This node joined a swarm as a manager.");
+    assert_eq!(output, "This node joined a cluster as a manager.");
     assert_ne!(id(back), old);
     assert_eq!(back.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "kept\nnew\n");
     assert!(left.coffer(&["audit", "verify"]).assert_ok().contains("chain intact"));
@@ -55,6 +55,6 @@ fn leader_without_quorum_can_force_a_new_cluster() {
     wait_until("the leader has lost its majority", || {
         nodes[leads].coffer(&["status"]).stdout.contains("no leader")
     });
-    nodes[leads].coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
+    nodes[leads].coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_ok();
     nodes[leads].secret("after", b"value");
 }

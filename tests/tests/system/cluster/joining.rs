@@ -24,14 +24,14 @@ fn three_nodes_become_voting_managers() {
         });
         assert_eq!(node.coffer(&["status"]).code, Some(0));
     }
-    let text = "This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one.";
-    let root = nodes[0].coffer(&["swarm", "ca"]).assert_ok();
+    let text = "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.";
+    let root = nodes[0].coffer(&["cluster", "ca"]).assert_ok();
     let token = token(&nodes[0], "manager");
     let known = JoinToken::parse(&token).expect("the token is valid").root;
     assert!(RootDigest::of(&root) == known, "the root CA should match the token's digest: {root}");
-    assert_eq!(nodes[2].coffer(&["swarm", "ca"]).assert_ok(), root);
+    assert_eq!(nodes[2].coffer(&["cluster", "ca"]).assert_ok(), root);
     join(&nodes[1], &nodes[0], &token).refused_by_daemon(text);
-    nodes[1].coffer(&["swarm", "init"]).refused_by_daemon(text);
+    nodes[1].coffer(&["cluster", "init"]).refused_by_daemon(text);
     for daemon in daemons {
         daemon.stop();
     }
@@ -62,13 +62,13 @@ fn join_with_wrong_token_is_rejected() {
     // Change the last character, so that the root digest matches but the secret does not.
     let end = if good.ends_with('0') { "1" } else { "0" };
     refused(&format!("{}{end}", &good[..good.len() - 1]), NO_TOKEN);
-    first.coffer(&["swarm", "join-token", "--rotate", "manager"]).assert_ok();
+    first.coffer(&["cluster", "join-token", "--rotate", "manager"]).assert_ok();
     refused(&good, NO_TOKEN);
     let offline_node = Node::for_test().with_address();
     let run = join(new, &offline_node, &good);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
     let output = join(new, first, &token(first, "manager")).word();
-    assert_eq!(output, "This node joined a swarm as a manager.");
+    assert_eq!(output, "This node joined a cluster as a manager.");
     wait_until("both managers are voters", || voters(first) == 2);
 }
 
@@ -110,25 +110,26 @@ fn managers_join_with_limited_tokens() {
     let [first, second, third] = &nodes;
     let _daemons = [first.start_cluster(), second.start(), third.start()];
     let create = |node: &Node, more: &[&str]| {
-        let args = ["swarm", "join-token", "create", "-q"];
+        let args = ["cluster", "join-token", "create", "-q"];
         node.coffer(&[&args[..], more].concat()).word()
     };
     let once = create(first, &["--role", "manager", "--uses", "1"]);
-    assert_eq!(join(second, first, &once).word(), "This node joined a swarm as a manager.");
+    assert_eq!(join(second, first, &once).word(), "This node joined a cluster as a manager.");
     assert!(join(third, first, &once).stderr.contains(NO_TOKEN));
     create(second, &["--role", "worker", "--uses", "1"]);
     let hour = create(second, &["--role", "manager", "--ttl", "1h"]);
-    assert_eq!(join(third, second, &hour).word(), "This node joined a swarm as a manager.");
+    assert_eq!(join(third, second, &hour).word(), "This node joined a cluster as a manager.");
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
         let format = "{{.Role}} {{.Status}} {{.Uses}}";
-        let listed = node.coffer(&["swarm", "join-token", "ls", "--format", format]).assert_ok();
+        let listed = node.coffer(&["cluster", "join-token", "ls", "--format", format]).assert_ok();
         let expected = "manager good 1\nworker good 0/1\nmanager used up 1/1\n";
         assert_eq!(listed, expected, "tokens should be listed newest first");
     }
     let id = coffer_tests::cluster::id(third);
     wait_until("the manager is demoted", || first.coffer(&["node", "demote", &id]).code == Some(0));
-    let left = second.coffer(&["swarm", "join-token", "ls", "--format", "{{.Status}}"]).assert_ok();
+    let left =
+        second.coffer(&["cluster", "join-token", "ls", "--format", "{{.Status}}"]).assert_ok();
     assert_eq!(
         left, "revoked\ngood\nrevoked\n",
         "tokens that the demoted manager may have seen should be revoked"
@@ -142,7 +143,7 @@ fn nodes_can_join_through_any_manager() {
     let _daemons = form(&nodes[..2]);
     let _third = nodes[2].start();
     let token = token(&nodes[1], "manager");
-    let args = ["swarm", "join", "--token", "-", nodes[1].address().unwrap()];
+    let args = ["cluster", "join", "--token", "-", nodes[1].address().unwrap()];
     nodes[2].coffer_reading(&args, token.as_bytes()).assert_ok();
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
@@ -157,5 +158,6 @@ fn join_retries_when_the_first_connection_hangs() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let targets = [silent.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
     let proxy_addr = proxy(move |number| targets[number.min(1)].clone()).unwrap();
-    node.coffer(&["swarm", "join", "--token", &token(&manager, "worker"), &proxy_addr]).assert_ok();
+    node.coffer(&["cluster", "join", "--token", &token(&manager, "worker"), &proxy_addr])
+        .assert_ok();
 }

@@ -15,7 +15,7 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;
     for by in &nodes {
-        let output = by.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        let output = by.coffer(&["cluster", "rotate-keys"]).assert_ok();
         assert!(output.trim_end().ends_with("destroy the old keys."), "{output}");
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {
@@ -39,7 +39,7 @@ fn rotation_names_the_manager_that_keeps_old_keys() {
         let mut managers = status["Managers"].as_array().into_iter().flatten();
         managers.any(|manager| manager["SilentMs"].as_u64() >= Some(MANAGER_SILENT_MS))
     });
-    let output = follower.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    let output = follower.coffer(&["cluster", "rotate-keys"]).assert_ok();
     assert!(output.contains(&format!("Manager {offline_id} (")), "{output}");
     assert_eq!(output.matches("keeps the old keys").count(), 1, "{output}");
 }
@@ -53,7 +53,7 @@ fn manager_offline_during_rotation_fetches_the_key() {
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[away].take().unwrap().kill();
     let here = [(away + 1) % 3, (away + 2) % 3];
-    nodes[here[0]].coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    nodes[here[0]].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     let newer = wait_for_newer_key(&here.map(|one| &nodes[one]), 1);
     daemons[away] = Some(nodes[away].start());
     assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), newer);
@@ -73,7 +73,7 @@ fn key_rotation_converges_despite_killed_leaders() {
     let mut before = 1;
     for round in 0..4 {
         let old = leader(&nodes.each_ref());
-        nodes[old].coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+        nodes[old].coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
         daemons[old].take().unwrap().kill();
         let name = format!("c{round}");
         nodes[(old + 1) % 3]

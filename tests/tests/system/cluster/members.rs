@@ -91,10 +91,10 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
         let own = id(node);
         wait_until("all nodes are ready", || listed(stays[0], &own).starts_with("Ready"));
     }
-    let refused = leaving.coffer(&["swarm", "leave"]);
+    let refused = leaving.coffer(&["cluster", "leave"]);
     assert!(refused.stderr.contains("participating as a manager"), "{refused:?}");
     let start = Instant::now();
-    assert_eq!(leaving.coffer(&["swarm", "leave", "--force"]).word(), "Node left the swarm.");
+    assert_eq!(leaving.coffer(&["cluster", "leave", "--force"]).word(), "Node left the cluster.");
     println!("left after {:?}", start.elapsed());
     assert!(!leaving.state_dir().join("cluster").exists());
     assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not a swarm manager"));
@@ -103,7 +103,7 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     }
     wait_listed(stays[0], &old, "Down");
     let output = join(leaving, stays[1], &token(stays[1], "manager")).word();
-    assert_eq!(output, "This node joined a swarm as a manager.");
+    assert_eq!(output, "This node joined a cluster as a manager.");
     assert_ne!(id(leaving), old);
     let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept\n");
@@ -126,7 +126,7 @@ fn changes_that_would_lose_quorum_are_rejected() {
     assert_eq!(by.coffer(&["status"]).code, Some(2), "a manager is missing");
     let refused = by.coffer(&["node", "demote", &ids[other]]);
     assert!(refused.stderr.contains("this would result in a loss of quorum"), "{refused:?}");
-    let refused = nodes[other].coffer(&["swarm", "leave"]);
+    let refused = nodes[other].coffer(&["cluster", "leave"]);
     let text = "Removing this node leaves 1 managers out of 3.";
     assert!(refused.stderr.contains(text), "{refused:?}");
     let refused = by.coffer(&["node", "rm", &ids[down]]);
@@ -187,7 +187,7 @@ fn last_two_managers_can_leave_concurrently() {
     std::thread::scope(|scope| {
         for node in &nodes {
             scope.spawn(|| {
-                let left = node.coffer(&["swarm", "leave", "--force"]);
+                let left = node.coffer(&["cluster", "leave", "--force"]);
                 assert_eq!(left.code, Some(0), "{left:?}");
             });
         }
@@ -201,7 +201,7 @@ fn forced_leave_that_would_lose_quorum_changes_nothing() {
     let mut daemons = form(&nodes);
     daemons.remove(2).kill();
     wait_for_write(&nodes[1]);
-    let refused = nodes[1].coffer(&["swarm", "leave", "--force"]);
+    let refused = nodes[1].coffer(&["cluster", "leave", "--force"]);
     assert!(refused.code == Some(1) && refused.stderr.contains("majority"), "{refused:?}");
     let format = "{{.Spec.Role}} {{.Status.State}}";
     let shown = nodes[0].coffer(&["node", "inspect", "-f", format, &id(&nodes[1])]);

@@ -185,13 +185,13 @@ fn client_chosen_listen_address_persists_until_leave() {
         .unwrap();
     let answer = std::io::read_to_string(socket).unwrap();
     assert!(answer.contains(" 200 OK"), "{answer}");
-    let join_command = node.coffer(&["swarm", "join-token", "worker"]).assert_ok();
+    let join_command = node.coffer(&["cluster", "join-token", "worker"]).assert_ok();
     assert!(join_command.contains(&format!("{}:2400", hosts.address(0))), "{join_command}");
     daemon.stop();
     let daemon = node.start();
     assert_eq!((is_open(2400), is_open(2377)), (true, false));
-    node.coffer(&["swarm", "leave", "--force"]).assert_ok();
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "leave", "--force"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     assert_eq!((is_open(2400), is_open(2377)), (false, true));
     daemon.stop();
 }
@@ -204,7 +204,7 @@ fn single_manager_records_its_new_address() {
     let there = own_address();
     let _daemon = Daemon::start(&node, node.cofferd_moved_to(&there));
     wait_known(&[&node], &id(&node), &there);
-    let command = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
+    let command = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
     assert!(command.contains(&there), "{command}");
 }
 

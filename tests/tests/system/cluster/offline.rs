@@ -75,7 +75,7 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
     let here = [(away + 1) % 3, (away + 2) % 3];
     let (one, other) = (&nodes[here[0]], &nodes[here[1]]);
     let before = applied(one);
-    one.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    one.coffer(&["cluster", "rotate-keys"]).assert_ok();
     let newer = wait_for_newer_key(&[one, other], 1);
     write_past(&[one, other], before);
     daemons[away] = Some(nodes[away].start());

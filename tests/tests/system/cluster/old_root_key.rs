@@ -9,7 +9,7 @@ const IDENTITY: &str = "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8
 const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
 
 fn root(node: &Node) -> String {
-    node.coffer(&["swarm", "ca"]).assert_ok()
+    node.coffer(&["cluster", "ca"]).assert_ok()
 }
 
 fn file(node: &Node, name: &str) -> String {
@@ -31,10 +31,10 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
     // This manager cannot store the new root, so the rotation must wait for it.
     let in_the_way = second.state_dir().join("cluster/identity.new");
     std::fs::create_dir(&in_the_way).expect("the directory can be created");
-    first.coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
+    first.coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
     let waits = || daemons[1].log().matches("root rotation is stalled").count();
     wait_until("the write has failed three times", || waits() >= 3);
-    let status = first.coffer(&["swarm", "ca", "--status"]).assert_ok();
+    let status = first.coffer(&["cluster", "ca", "--status"]).assert_ok();
     assert!(status.contains("rotated CA certificates: 1/2 nodes"), "{status}");
     assert_eq!(root(first), old);
     std::fs::remove_dir(&in_the_way).expect("the directory is empty");

@@ -44,7 +44,7 @@ fn manager_that_missed_root_rotation_counts_toward_quorum() {
     // A rotation does not wait for a manager that has been down this long.
     let daemons = leave_one_behind(&nodes, DAY_SECS / 2);
     wait_for_write(&nodes[0]);
-    nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    nodes[0].coffer(&["cluster", "ca", "--rotate"]).succeeded();
     daemons.into_iter().for_each(Daemon::kill);
     let _daemons = [2, 0].map(|at| nodes[at].start());
     wait_for_write(&nodes[2]);
@@ -59,7 +59,7 @@ fn manager_that_missed_a_data_key_counts_toward_quorum() {
     nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").assert_ok();
     daemons.remove(2).kill();
     let by = &nodes[leader(&[&nodes[0], &nodes[1]])];
-    by.coffer(&["swarm", "rotate-keys", "--detach"]).succeeded();
+    by.coffer(&["cluster", "rotate-keys", "--detach"]).succeeded();
     wait_for_newer_key(&[&nodes[0], &nodes[1]], 1);
     // The outdated manager needs a snapshot, which is sealed under the key that it missed.
     write_past(&[&nodes[0], &nodes[1]], status(by).unwrap()["AppliedIndex"].as_u64().unwrap());

@@ -30,14 +30,14 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
     daemons[away].take().expect("the daemon is running").kill();
-    let first = one.coffer(&["swarm", "ca"]).assert_ok();
+    let first = one.coffer(&["cluster", "ca"]).assert_ok();
     // A rotation does not wait for a node that has been down this long.
     for node in &nodes {
         faketime::step(node, DAY / 2);
     }
     wait_until("the root CA is rotated", || {
-        let run = one.coffer(&["swarm", "ca", "--rotate"]);
-        run.code == Some(0) && one.coffer(&["swarm", "ca"]).assert_ok() != first
+        let run = one.coffer(&["cluster", "ca", "--rotate"]);
+        run.code == Some(0) && one.coffer(&["cluster", "ca"]).assert_ok() != first
     });
     daemons[away] = Some(nodes[away].start());
     wait_until("the manager recovers automatically", || writes(&nodes[away], "back"));
@@ -81,7 +81,7 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     wait_until("the manager renews its certificate", || {
         certificate_expiry(first) > before + 10 * DAY
     });
-    let rotated = first.coffer(&["swarm", "ca", "--rotate"]);
+    let rotated = first.coffer(&["cluster", "ca", "--rotate"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     faketime::step(worker, 95 * DAY);
     faketime::step(first, 95 * DAY);

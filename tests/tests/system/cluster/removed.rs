@@ -4,7 +4,7 @@
 use coffer_tests::cluster::{form, id, nodes, voters, wait_for_write};
 use coffer_tests::wait_until;
 
-const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
+const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 
 #[test]
 #[ignore = "slow: run .ci/run"]
@@ -19,7 +19,7 @@ fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     by.coffer(&["node", "demote", &removed_id]).succeeded();
     by.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
     // The manager must learn of its removal even though its certificate is no longer trusted.
-    by.coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    by.coffer(&["cluster", "ca", "--rotate"]).succeeded();
     let _daemon = removed.start();
     wait_until("status reports the removal", || {
         removed.coffer(&["status"]).stdout.contains("was removed")
@@ -29,7 +29,7 @@ fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     assert!(!status.stdout.contains("--force-new-cluster"), "{status:?}");
     let refused = removed.coffer(&FORCE);
     assert!(refused.code == Some(1) && refused.stderr.contains("removed"), "{refused:?}");
-    removed.coffer(&["swarm", "leave", "--force"]).succeeded();
+    removed.coffer(&["cluster", "leave", "--force"]).succeeded();
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn compromised_root_rotation_demotes_offline_managers() {
     let (by, down) = (&nodes[0], id(&nodes[2]));
     daemons.remove(2).kill();
     wait_for_write(by);
-    by.coffer(&["swarm", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
+    by.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
     wait_until("two voters remain", || voters(by) == 2);
     assert_eq!(by.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down]).word(), "worker");
 }
@@ -64,8 +64,8 @@ fn a_refused_compromised_rotation_demotes_no_manager() {
     let by = &nodes[0];
     daemons.remove(2).kill();
     wait_for_write(by);
-    by.coffer(&["swarm", "ca", "--rotate", "--detach"]).succeeded();
-    let refused = by.coffer(&["swarm", "ca", "--rotate", "--compromised", "--detach"]);
+    by.coffer(&["cluster", "ca", "--rotate", "--detach"]).succeeded();
+    let refused = by.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]);
     assert_eq!(refused.code, Some(1), "a rotation is under way: {refused:?}");
     assert_eq!(voters(by), 3);
 }

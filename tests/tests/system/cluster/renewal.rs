@@ -99,7 +99,7 @@ fn node_renew_rotates_one_certificate_on_demand() {
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let (ids, by) = (nodes.each_ref().map(id), &nodes[1]);
-    let issued = || by.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
+    let issued = || by.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
         let (count, file) = (issued().lines().count(), identity(node));

@@ -56,7 +56,7 @@ impl<'a> Pair<'a> {
         let proxies = Proxies::start(&nodes.each_ref().map(route));
         let mut pair = Self { nodes, daemons: Vec::new(), proxies };
         pair.restart();
-        nodes[0].coffer(&["swarm", "init"]).assert_ok();
+        nodes[0].coffer(&["cluster", "init"]).assert_ok();
         join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).succeeded();
         wait_until("both managers are voters", || nodes.iter().all(|node| voters(node) == 2));
         wait_until("both are ready", || {
@@ -219,7 +219,7 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
         by.coffer(&["node", command, &node_id]).succeeded();
         assert_eq!(voters(by), count, "after {command}");
     }
-    by.coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    by.coffer(&["cluster", "ca", "--rotate"]).succeeded();
     wait_until("the node is a worker", || has_session(node) && listed(by, &node_id) == "Ready");
 }
 

@@ -8,18 +8,18 @@ use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, Run, wait_until};
 
 fn root(node: &Node) -> String {
-    node.coffer(&["swarm", "ca"]).assert_ok()
+    node.coffer(&["cluster", "ca"]).assert_ok()
 }
 
 /// Returns whether a node reports a rotation in progress.
 fn rotates(node: &Node) -> bool {
-    node.coffer(&["swarm", "ca", "--status"]).code == Some(0)
+    node.coffer(&["cluster", "ca", "--status"]).code == Some(0)
 }
 
 /// Rotates the root CA and returns the command's output.
 #[track_caller]
 fn rotate(node: &Node) -> String {
-    let run = node.coffer(&["swarm", "ca", "--rotate"]);
+    let run = node.coffer(&["cluster", "ca", "--rotate"]);
     // The command warns that backups may still hold the old key.
     assert!(run.code == Some(0) && run.stderr.contains("also contain the old root key"), "{run:?}");
     run.stdout
@@ -102,12 +102,12 @@ fn root_rotation_can_be_aborted_and_retried() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "worker"));
-    let nothing = nodes[0].coffer(&["swarm", "ca", "--abort"]);
+    let nothing = nodes[0].coffer(&["cluster", "ca", "--abort"]);
     assert!(nothing.stderr.contains("no root CA rotation is in progress"), "{nothing:?}");
-    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
-    let second = nodes[1].coffer(&["swarm", "ca", "--rotate", "-d"]);
+    nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
+    let second = nodes[1].coffer(&["cluster", "ca", "--rotate", "-d"]);
     assert!(second.stderr.contains("a root CA rotation is in progress"), "{second:?}");
-    let aborted = nodes[1].coffer(&["swarm", "ca", "--abort"]);
+    let aborted = nodes[1].coffer(&["cluster", "ca", "--abort"]);
     assert_eq!(aborted.code, Some(0), "{aborted:?}");
     assert!(!rotates(&nodes[1]), "--abort should wait until the rotation has stopped");
     assert_eq!((root(&nodes[2]), token(&nodes[2], "worker")), (first.clone(), before));
@@ -130,7 +130,7 @@ fn root_rotation_survives_killed_leaders() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = root(&nodes[0]);
-    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
+    nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
     for _ in 0..4 {
         let lead = leader(&nodes.each_ref());
         daemons[lead].take().expect("the daemon is running").kill();
@@ -138,7 +138,7 @@ fn root_rotation_survives_killed_leaders() {
     }
     for node in &nodes {
         wait_until("the root CA is rotated", || {
-            let run = node.coffer(&["swarm", "ca"]);
+            let run = node.coffer(&["cluster", "ca"]);
             run.code == Some(0) && run.stdout != first
         });
     }
@@ -159,7 +159,7 @@ fn certificate_lost_in_a_crash_is_reissued() {
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.
     working.kill();
-    manager.coffer(&["swarm", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
     wait_until("the manager trusts both roots", || daemon.log().contains("trusted roots changed"));
     // A directory in place of the temporary file makes every write of the identity fail.
     let obstacle = manager.state_dir().join("cluster/identity.new");

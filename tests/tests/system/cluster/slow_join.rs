@@ -26,7 +26,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The number of secrets in a log that is too short to be purged.
 const SECRETS: usize = 60;
 
-const JOINED: &str = "This node joined a swarm as a manager.";
+const JOINED: &str = "This node joined a cluster as a manager.";
 const CANCELED: &str = "the join was canceled, because this node left the cluster or was demoted";
 
 /// How a new manager receives the cluster's data.
@@ -121,14 +121,14 @@ fn slow_join<T: Send>(
 }
 
 fn init_with_secrets(node: &Node, transfer: Transfer, secrets: usize) {
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let wire = Wire::of(node);
     for number in 0..secrets {
         create(&wire, &format!("large-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
     if transfer == Transfer::Snapshot {
         // Enabling autolock replaces the whole log with a snapshot.
-        node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+        node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
     }
 }
 
@@ -141,7 +141,7 @@ fn incoming_snapshot(node: &Node) -> Option<OsString> {
 
 fn leave(_: &Proxies, node: &Node) {
     // The command would print a warning if the leader had not confirmed the removal.
-    node.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    node.coffer(&["cluster", "leave", "--force"]).assert_ok();
 }
 
 /// Joins through Docker's API with two addresses, and returns the HTTP response.

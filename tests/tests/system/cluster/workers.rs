@@ -15,7 +15,7 @@ fn session_manager(worker: &Node) -> String {
 
 fn join_as_worker(worker: &Node, first: &Node) -> String {
     let output = join(worker, first, &token(first, "worker")).word();
-    assert_eq!(output, "This node joined a swarm as a worker.");
+    assert_eq!(output, "This node joined a cluster as a worker.");
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
     let own = id(worker);
     wait_listed(first, &own, "Ready");
@@ -33,7 +33,7 @@ fn worker_joins_restarts_and_leaves() {
         assert!(run.stderr.contains(NO_MANAGER), "{run:?}");
     }
     assert_eq!(worker.coffer(&["status"]).code, Some(0));
-    let already = worker.coffer(&["swarm", "init"]);
+    let already = worker.coffer(&["cluster", "init"]);
     assert!(already.stderr.contains("already part of a swarm"), "{already:?}");
     let record = first.coffer(&["node", "inspect", &own]).assert_ok();
     for part in ["\"OS\": \"linux\"", "\"Role\": \"worker\"", "\"IsDockerEngine\": false"] {
@@ -43,7 +43,7 @@ fn worker_joins_restarts_and_leaves() {
     let _daemon = worker.start();
     wait_until("the worker has a session again", || !session_manager(worker).is_empty());
     assert_eq!(id(worker), own);
-    assert_eq!(worker.coffer(&["swarm", "leave"]).word(), "Node left the swarm.");
+    assert_eq!(worker.coffer(&["cluster", "leave"]).word(), "Node left the cluster.");
     wait_listed(first, &own, "Down");
     assert_eq!(first.coffer(&["node", "rm", &own]).word(), own);
     assert!(!worker.state_dir().join("cluster").exists());

@@ -181,7 +181,7 @@ fn forms_refuse_pointless_canaries_and_generated_certificates() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    node.secret("db", run(&node, "swarm ca").as_bytes());
+    node.secret("db", run(&node, "cluster ca").as_bytes());
     let form = || console.get("rotate?kind=secret&name=db");
     wait_until("the certificate is recognized", || !form().text().contains("A random password"));
     run(&node, "service create -d --name web --secret db --secret-update restart -- sleep 1000");

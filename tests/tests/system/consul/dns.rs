@@ -78,7 +78,7 @@ fn dns_serves_only_its_zone_within_limits() {
     let _daemon = node.start_cluster();
     let (client, dig) = (consul_api::enable(&node), Dig::at(&node, &path));
     assert!(TcpStream::connect(dig.server).is_err(), "DNS must be off by default");
-    coffer(&node, "swarm update --dns-addr 8600");
+    coffer(&node, "cluster update --dns-addr 8600");
     register(&client, "Web", 81, json!({ "Tags": ["V1.2"] }));
     register(&client, "Web", 82, with_status("warning"));
     register(&client, "Web", 83, with_status("critical"));
@@ -191,7 +191,7 @@ fn check_hostile_clients(node: &Node, dig: &Dig<'_>) {
 fn check_address_changes(node: &Node, dig: &Dig<'_>) {
     let occupied = TcpListener::bind("0.0.0.0:0").unwrap();
     let wildcard = occupied.local_addr().unwrap();
-    node.coffer(&["swarm", "update", "--dns-addr", &wildcard.to_string()]);
+    node.coffer(&["cluster", "update", "--dns-addr", &wildcard.to_string()]);
     let problem = format!("cannot listen on {wildcard}");
     wait_until("status warns", || node.coffer(&["status"]).stdout.contains(&problem));
     UdpSocket::bind(dig.server).expect("the previous port should be closed");
@@ -199,7 +199,7 @@ fn check_address_changes(node: &Node, dig: &Dig<'_>) {
     // By default the kernel would respond from 127.0.0.1, which `dig` would ignore.
     let moved = Dig { server: (ip(node), wildcard.port()).into(), ..*dig };
     wait_until("the new port responds", || moved.ask("consul SOA").contains("ANSWER: 1,"));
-    coffer(node, "swarm update --dns-addr none");
+    coffer(node, "cluster update --dns-addr none");
     wait_until("the port closes", || TcpStream::connect(moved.server).is_err());
 }
 
@@ -209,7 +209,7 @@ fn dns_lists_tasks_without_a_majority() {
     let nodes = cluster::nodes::<2>();
     let path = programs::install(nodes[0].scratch(), &["dig"]);
     let mut daemons = cluster::form(&nodes);
-    coffer(&nodes[0], "swarm update --dns-addr 8600");
+    coffer(&nodes[0], "cluster update --dns-addr 8600");
     let service = "--name web --mode global --label consul.port=80 -- sleep infinity";
     coffer(&nodes[0], &format!("service create -d {service}"));
     let dig = Dig::at(&nodes[1], &path);

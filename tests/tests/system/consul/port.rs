@@ -40,7 +40,7 @@ fn status_line(mut socket: &TcpStream) -> Option<String> {
 fn consul_port_follows_its_setting() {
     let [node] = cluster::nodes();
     let daemon = node.start_cluster();
-    let update = |to: &str| node.coffer(&words(&format!("swarm update --consul-addr {to}")));
+    let update = |to: &str| node.coffer(&words(&format!("cluster update --consul-addr {to}")));
     refused(update("http://0.0.0.0:8500"), "only on loopback");
     let other_program = TcpListener::bind(addr(&node)).unwrap();
     refused(update("8500"), "cannot listen");
@@ -48,7 +48,7 @@ fn consul_port_follows_its_setting() {
     wait_until("the manager warns", warns);
     drop(other_program);
     wait_until("the port is bound", || !warns());
-    assert!(as_root(&node, "swarm api").contains(&format!("https://{}", addr(&node))));
+    assert!(as_root(&node, "cluster api").contains(&format!("https://{}", addr(&node))));
 
     let token = token(&node, "app", "reader", "consul/*");
     let tls = Client::consul_tls(&node).with_token(&token);
@@ -59,12 +59,12 @@ fn consul_port_follows_its_setting() {
     let plain = client(&node).with_token(&token);
     plain.get("agent/self").failed(400, "requires TLS");
 
-    as_root(&node, "swarm update --consul-addr http://8500");
+    as_root(&node, "cluster update --consul-addr http://8500");
     let _does_not_delay_the_stop = watch(&plain);
     daemon.stop();
     let _daemon = node.start();
     wait_for("the port opens", || plain.try_send("GET", "agent/self", b"")).expect(200);
-    as_root(&node, "swarm update --consul-addr none");
+    as_root(&node, "cluster update --consul-addr none");
     assert!(TcpStream::connect(addr(&node)).is_err());
 }
 

@@ -166,7 +166,7 @@ fn probes_reach_only_the_callers_own_address() {
     let metrics = vec![("COFFERD_METRICS_ADDR".to_owned(), "127.0.0.1:9323".to_owned())];
     let node = Node::for_test().on_host(&hosts, 0).with_environment(metrics);
     let daemon = node.start_cluster();
-    as_root(&node, "swarm update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
+    as_root(&node, "cluster update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
     let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));
     let (own, other) = (hosts.outside(), hosts.address(0));
     let probe = |name: &str, kind: &str, target: String, status: &str| {

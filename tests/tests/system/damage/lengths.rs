@@ -41,7 +41,7 @@ fn huge_lengths_are_rejected_without_large_allocations() {
     let daemon = Daemon::start(&node, with_little_memory(&node));
     // A rotation of the data key ends with a snapshot.
     let before = read(&node, "keyring");
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key is rotated", || {
         let now = read(&node, "keyring");
         now != before && now.len() == before.len()

@@ -209,8 +209,8 @@ fn package_scripts_handle_mounted_volumes_and_autolock() {
     let machine = Machine::for_test();
     let install = || machine.run("dpkg --install /media/later.deb 2>&1");
     install();
-    let created = machine.run("coffer swarm init --volumes --api-addr 127.0.0.1:2376");
-    assert!(created.contains("coffer swarm join --volumes --token "), "{created}");
+    let created = machine.run("coffer cluster init --volumes --api-addr 127.0.0.1:2376");
+    assert!(created.contains("coffer cluster join --volumes --token "), "{created}");
     assert!(machine.run("coffer access invite carl").contains("only from this machine"));
     machine.run("printf one | coffer secret create pw - && coffer volume create shop --secret pw");
     machine.run(MOUNT_VOLUME);
@@ -219,7 +219,7 @@ fn package_scripts_handle_mounted_volumes_and_autolock() {
     machine.run("printf two | coffer secret rotate pw -");
     wait_until("the mount has the new value", || machine.run("cat /srv/pw") == "two");
 
-    machine.run("coffer swarm update --autolock=true");
+    machine.run("coffer cluster update --autolock=true");
     assert!(install().contains("this manager is now locked"));
     machine.run("COFFER_PURGE_STATE=yes dpkg --purge coffer && ! cat /srv/pw");
 }
@@ -235,7 +235,7 @@ fn install_upgrade_and_purge(machine: &Machine) {
     // shows the service's logs.
     let begun = Instant::now();
     machine.run("apt-get install -y /media/coffer.deb");
-    machine.run("coffer swarm init");
+    machine.run("coffer cluster init");
     machine.run("printf one | coffer secret create pw -");
     let create = "coffer service create -d --name web --secret pw -- sh -c";
     machine.run(&format!("{create} '{reader}'"));

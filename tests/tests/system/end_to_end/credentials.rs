@@ -203,7 +203,7 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
 fn daemon_kill_never_yields_an_empty_credential() {
     let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     // The service's tasks keep failing, so the credential request waits for the next task.
     let create = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
     node.coffer(&create).assert_ok();

@@ -104,7 +104,7 @@ fn task_is_blocked_from_node_port_but_not_others() {
     let node = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]);
     let _daemon = started(&node, "can reach the node port");
     // The daemon's own flag takes precedence, but the cluster's port is reserved as well.
-    node.coffer(&["swarm", "update", "--api-addr", "2375"]).assert_ok();
+    node.coffer(&["cluster", "update", "--api-addr", "2375"]).assert_ok();
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
     let other = TcpListener::bind((host, 0)).unwrap();
     let other = other.local_addr().unwrap().port();

@@ -96,7 +96,7 @@ fn tasks_work_with_the_systemd_units_capabilities() {
     command.args(["--bounding-set", &taken, "--inh-caps", &taken]);
     command.arg(supervisor.get_program()).args(supervisor.get_args());
     let daemon = Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"value");
     let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
     let script = "cat /run/secrets/pw; echo; exec sleep 1000";

@@ -59,7 +59,7 @@ fn rollback_during_a_canary_restores_the_working_password() {
     let _server = Server(server.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
 
     let daemon = start_with_mount(&node, root);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];

@@ -57,7 +57,7 @@ fn command_reference_matches_the_help() {
     add_sections(&["coffer"], &mut sections);
     add_sections(&["cofferd"], &mut sections);
     let (page, path) = (sections.join("\n"), binaries::source_tree().join(PAGE));
-    for expected in ["### coffer swarm ca log\n", "cofferd supervisor"] {
+    for expected in ["### coffer cluster ca log\n", "cofferd supervisor"] {
         assert!(page.contains(expected), "the help does not mention {expected}");
     }
     if std::env::var_os("COFFER_WRITE_REFERENCE").is_some() {

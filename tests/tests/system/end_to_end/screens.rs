@@ -89,7 +89,7 @@ fn errors_explain_which_token_or_key_is_expected() {
     let node = Node::for_test();
     let _daemon = node.start();
     for (args, hint) in [
-        ("swarm join --token hvs.abc 127.0.0.1:1", "SWMTKN-1-"),
+        ("cluster join --token hvs.abc 127.0.0.1:1", "SWMTKN-1-"),
         ("backup verify /dev/null", "--identity"),
     ] {
         let run = piped(&node, args);
@@ -101,7 +101,7 @@ fn errors_explain_which_token_or_key_is_expected() {
 fn read_only_commands_support_json_output() {
     let [node] = nodes().map(serving);
     let _daemon = node.start_cluster();
-    assert_eq!(piped(&node, "swarm update --autolock=true").code, Some(0));
+    assert_eq!(piped(&node, "cluster update --autolock=true").code, Some(0));
     add_service(&node);
     let stack = node.scratch().file("stack.yml", b"services: {web: {image: nginx}}");
     let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
@@ -117,17 +117,17 @@ fn read_only_commands_support_json_output() {
         ("can-i read secret/db", "/Allowed"),
         ("audit checkpoint", "/Checkpoints/0"),
         ("service logs web", "/Line"),
-        ("swarm join-token worker", "/Token"),
-        ("swarm join-token create --role worker", "/Token"),
-        ("swarm unlock-key", "/UnlockKey"),
+        ("cluster join-token worker", "/Token"),
+        ("cluster join-token create --role worker", "/Token"),
+        ("cluster unlock-key", "/UnlockKey"),
         ("access invite alice", "/URL"),
         ("access token create ci", "/Token"),
         (&format!("backup save -r {recipient} {backup}.2"), "/Index"),
-        ("swarm ca", "/Certificate"),
-        ("swarm ca --status", "/Rotation"),
-        ("swarm ca bundle", "/Bundle"),
-        ("swarm ca crl", "/CRL"),
-        ("swarm ca log --verify", "/Head"),
+        ("cluster ca", "/Certificate"),
+        ("cluster ca --status", "/Rotation"),
+        ("cluster ca bundle", "/Bundle"),
+        ("cluster ca crl", "/CRL"),
+        ("cluster ca log --verify", "/Head"),
         (&format!("stack config -c {}", stack.display()), "/services/web/image"),
         (&format!("backup verify -i {key} {backup}"), "/ClusterID"),
     ] {
@@ -142,13 +142,13 @@ fn read_only_commands_support_json_output() {
 fn healthy_root_rotation_prints_each_step_once() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
-    let output = piped(&nodes[1], "swarm ca --rotate").stdout;
+    let output = piped(&nodes[1], "cluster ca --rotate").stdout;
     let steps: Vec<_> = output.lines().filter(|line| line.starts_with("step ")).collect();
     assert!(!steps.is_empty() && steps.is_sorted_by(|a, b| a < b), "{output}");
     assert_eq!(output.matches("rotated TLS certificates").count(), 1, "{output}");
     assert!(!output.contains("node rm"), "{output}");
 
-    let screen = on_terminal(&nodes[0], "", "swarm ca --rotate");
+    let screen = on_terminal(&nodes[0], "", "cluster ca --rotate");
     let (progress, _) = screen.split_once("rotated TLS certificates").unwrap();
     assert_eq!(progress.lines().filter(|line| line.contains("step ")).count(), 1, "{screen:?}");
 }
@@ -176,7 +176,7 @@ fn node_filter_must_name_an_existing_node() {
 fn cluster_is_an_alias_of_swarm() {
     let node = Node::for_test();
     let _daemon = node.start();
-    assert!(piped(&node, "cluster init").assert_ok().starts_with("Swarm initialized"));
+    assert!(piped(&node, "cluster init").assert_ok().starts_with("Cluster initialized"));
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn node() -> Node {
 /// Starts a supervised daemon with a cluster that has the secret `pw`.
 fn supervised(node: &Node) -> Daemon<'_> {
     let supervisor = Daemon::start(node, node.supervisor());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"one");
     supervisor
 }
@@ -136,7 +136,7 @@ fn task_survives_upgrade_and_downgrade() {
 fn exit_status_is_kept_while_the_daemon_is_down() {
     let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let marker = format!("brief-{}", node.scratch().name());
     let script = format!(
         "echo begun; until [ -e /tmp/go ]; do sleep 0.02; done; echo late; exit 7 # {marker}"
@@ -165,7 +165,7 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
 fn task_keeps_running_until_its_locked_manager_leaves() {
     let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
+    node.coffer(&["cluster", "init", "--autolock"]).assert_ok();
     node.secret("pw", b"one");
     let marker = format!("reader-of-{}", node.scratch().name());
     // The script exits on the first failed read.
@@ -189,7 +189,7 @@ fn task_keeps_running_until_its_locked_manager_leaves() {
         "the task changed from {before:?} to {now:?}: {}",
         listing()
     );
-    let left = node.coffer(&["swarm", "leave", "--force"]);
+    let left = node.coffer(&["cluster", "leave", "--force"]);
     assert!(left.code == Some(0) && left.stderr.contains("No other manager was"), "{left:?}");
     wait_until("the task has exited", || runs().is_none());
     supervisor.stop();

@@ -247,7 +247,7 @@ fn task_binds_only_low_ports_that_the_node_allows() {
                  exec \"$0\" \"$@\"";
     shell.args(["--net", "sh", "-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let listen = "import socket\n\
                   for port in 79, 80:\n\
                   \x20 try: socket.create_server(('', port)); print(port, 'listens', flush=True)\n\
@@ -327,7 +327,7 @@ fn run_forwards_output_and_exit_code() {
 fn new_cluster_starts_at_the_highest_feature_level() {
     let node = Node::for_test();
     let daemon = node.start();
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let status = node.coffer(&["status", "--format", "json"]).stdout;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["FeatureLevel"], coffer_core::feature::Level::known().0);

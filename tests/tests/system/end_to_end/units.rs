@@ -27,7 +27,7 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     let machine = Machine::for_test();
     machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
     machine.run("apt-get install -y /media/coffer.deb");
-    let founded = machine.run("coffer swarm init --volumes");
+    let founded = machine.run("coffer cluster init --volumes");
     assert!(founded.contains("192.0.2.1:2378"), "{founded}");
     machine.run("printf 1 | coffer secret create pw -");
     machine.run("coffer volume create shop --secret pw");

@@ -198,7 +198,7 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     holder.wait().unwrap();
 
     let (mut holder, begun) = lease("F_RDLCK");
-    node.coffer(&["swarm", "leave", "--force"]).succeeded();
+    node.coffer(&["cluster", "leave", "--force"]).succeeded();
     wait_until("the volume is emptied", || fs::metadata(&path).is_err());
     assert!(begun.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
     holder.wait().unwrap();
@@ -265,8 +265,8 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     let node = node_beside(&engine);
     let mut daemon = node.start_cluster();
     create_volume(&node);
-    node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
-    let key = node.coffer(&["swarm", "unlock-key", "-q"]).assert_ok();
+    node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+    let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
     // Signal this container once. If the daemon sent the signal through the engine, Docker would
     // treat it as a manual stop and not restart the container after the reboot.
     start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
@@ -288,7 +288,7 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
         let error = state(&engine, "web", "Error");
         assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
         daemon = early.unwrap_or_else(|| node.start());
-        node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+        node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
         wait_until(&format!("the container is started after: {error}"), || {
             reads(&engine, "web") == expected
         });

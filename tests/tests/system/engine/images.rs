@@ -39,7 +39,7 @@ pub(super) fn states(node: &Node, service: &str) -> String {
 fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let (engine, image, node) = node();
     let daemon = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("pw", b"one");
     node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").assert_ok();
     node.coffer_reading(&["config", "create", "plain", "-"], b"plain").assert_ok();

@@ -123,7 +123,7 @@ impl Shell<'_> {
         if !typed.line.ends_with("swarm unlock") {
             return String::new();
         }
-        self.nodes[0].coffer(&["swarm", "unlock-key", "-q"]).stdout
+        self.nodes[0].coffer(&["cluster", "unlock-key", "-q"]).stdout
     }
 
     /// Lists the state of all tasks.

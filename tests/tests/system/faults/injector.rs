@@ -181,7 +181,7 @@ pub fn cycle_guest(ring: &FaultyCluster, is_over: &AtomicBool, start: Instant) -
     let mut visits = 0;
     while goes_on() {
         if !ring.join(ring.guest) {
-            ring.guest.coffer(&["swarm", "leave", "--force"]);
+            ring.guest.coffer(&["cluster", "leave", "--force"]);
             continue;
         }
         visits += 1;
@@ -193,7 +193,7 @@ pub fn cycle_guest(ring: &FaultyCluster, is_over: &AtomicBool, start: Instant) -
         if visits % 2 == 0 {
             by.coffer(&["node", "demote", &id]);
         }
-        ring.guest.coffer(&["swarm", "leave", "--force"]);
+        ring.guest.coffer(&["cluster", "leave", "--force"]);
         // The guest leaves even without a majority, and then remains a member until it is removed.
         while goes_on() && by.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
             by.coffer(&["node", "demote", &id]);

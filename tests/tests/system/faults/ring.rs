@@ -53,7 +53,7 @@ impl<'a> FaultyCluster<'a> {
         for (at, node) in nodes.iter().enumerate() {
             ring.start(at);
             if at == 0 {
-                node.coffer(&["swarm", "init"]).assert_ok();
+                node.coffer(&["cluster", "init"]).assert_ok();
             } else {
                 ring.join(node);
             }
@@ -64,9 +64,9 @@ impl<'a> FaultyCluster<'a> {
 
     /// Joins a node to the cluster through the first manager. Returns whether the join succeeded.
     pub fn join(&self, node: &Node) -> bool {
-        let output = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
+        let output = self.nodes[0].coffer(&["cluster", "join-token", "-q", "manager"]);
         let proxy_addr = self.nodes[0].advertised().expect("the node has an address");
-        let join = ["swarm", "join", "--token", output.stdout.trim(), proxy_addr];
+        let join = ["cluster", "join", "--token", output.stdout.trim(), proxy_addr];
         output.code == Some(0) && node.coffer(&join).code == Some(0)
     }
 

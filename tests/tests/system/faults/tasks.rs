@@ -133,7 +133,7 @@ fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
         SupervisedCluster { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
     (0..nodes.len()).for_each(|at| supervised.start(at));
     let (first, others) = nodes.split_first().unwrap();
-    first.coffer(&["swarm", "init"]).assert_ok();
+    first.coffer(&["cluster", "init"]).assert_ok();
     let token = cluster::token(first, "manager");
     others.iter().for_each(|node| drop(cluster::join(node, first, &token).word()));
     wait_until("all managers are voters", || cluster::voters(first) == nodes.len());

@@ -223,7 +223,7 @@ fn ping_reports_the_node_state_without_an_api_call() {
     let [manager, worker] = nodes();
     let (daemon, _worker) = (manager.start(), worker.start());
     assert_eq!(ping(&manager), "inactive");
-    manager.coffer(&["swarm", "init", "--autolock"]).succeeded();
+    manager.coffer(&["cluster", "init", "--autolock"]).succeeded();
     add_worker(&worker, &manager);
     assert_eq!(ping(&worker), "active/worker");
 

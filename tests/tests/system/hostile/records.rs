@@ -16,11 +16,11 @@ fn records(node: &Node) -> Vec<(String, String)> {
     pairs.filter(|(call, _)| !call.contains("Audit/")).collect()
 }
 
-/// Returns the records once `swarm init` is among them. Records are written shortly after the
+/// Returns the records once `cluster init` is among them. Records are written shortly after the
 /// response.
 fn initial_records(node: &Node) -> Vec<(String, String)> {
     let mut all = Vec::new();
-    wait_until("swarm init is recorded", || {
+    wait_until("cluster init is recorded", || {
         all = records(node);
         !all.is_empty()
     });

@@ -103,7 +103,7 @@ fn crash_while_locking_the_disk_loses_nothing() {
         if delay > 200 && was_locked > 0 {
             break;
         }
-        let mut command = node.coffer_command(&["swarm", "update", "--autolock=true"]);
+        let mut command = node.coffer_command(&["cluster", "update", "--autolock=true"]);
         let shown = thread::scope(|scope| {
             let run = scope.spawn(|| coffer_tests::Run::of(&mut command, b""));
             // This sleep chooses the time of the kill. It does not wait for a condition.
@@ -122,15 +122,15 @@ fn crash_while_locking_the_disk_loses_nothing() {
         assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "s\n");
         if let Some(shown) = &key {
             // This also activates the key if the crash came between printing and activating it.
-            assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim(), shown);
+            assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).stdout.trim(), shown);
             wait_until("the interrupted locking finishes", || lock_version(&node).is_some());
-            let off = node.coffer(&["swarm", "update", "--autolock=false"]);
-            assert_eq!(off.assert_ok(), "Swarm updated.\n");
+            let off = node.coffer(&["cluster", "update", "--autolock=false"]);
+            assert_eq!(off.assert_ok(), "Cluster updated.\n");
             assert_eq!(lock_version(&node), None);
             key = None;
         } else {
             // The key may be pending without having been printed.
-            let now = node.coffer(&["swarm", "unlock-key", "-q"]);
+            let now = node.coffer(&["cluster", "unlock-key", "-q"]);
             if now.code == Some(0) {
                 key = Some(key_in(&now.stdout));
             }

@@ -46,7 +46,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(status.code, Some(2));
     assert!(status.stdout.contains("this manager is locked"), "{}", status.stdout);
     assert!(!status.stdout.contains("kept"), "{}", status.stdout);
-    node.coffer(&["swarm", "leave"]).refused_by_daemon(
+    node.coffer(&["cluster", "leave"]).refused_by_daemon(
         "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.",
     );
     try_unlock(&node, "nonsense").refused_by_daemon("invalid key string");
@@ -55,7 +55,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     try_unlock(&node, OTHER).refused_by_daemon(wrong);
     assert!(is_locked(&node));
     let operator = Operator::of(&node);
-    let tries = || operator.coffer_reading(&["swarm", "unlock"], OTHER.as_bytes()).stderr;
+    let tries = || operator.coffer_reading(&["cluster", "unlock"], OTHER.as_bytes()).stderr;
     wait_until("concurrent attempts by a non-root user are throttled", || {
         let all = thread::scope(|scope| {
             let trying = [(); 3].map(|()| scope.spawn(tries));
@@ -65,7 +65,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         all.contains("was tried a moment ago")
     });
     // Root is never throttled.
-    assert_eq!(node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok(), "");
+    assert_eq!(node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok(), "");
     let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept-after\nkept-before\n");
     try_unlock(&node, &key).refused("Error: swarm is not locked");
@@ -87,7 +87,7 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
     daemon.stop();
     let daemon = node.start();
     let operator = Operator::of(&node);
-    let give = |key: &str| operator.coffer_reading(&["swarm", "unlock"], key.as_bytes());
+    let give = |key: &str| operator.coffer_reading(&["cluster", "unlock"], key.as_bytes());
     give(OTHER).refused_by_daemon("swarm could not be unlocked: invalid key provided");
     assert_eq!(give(&key).assert_ok(), "");
     assert!(!is_locked(&node));
@@ -99,17 +99,17 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
 fn a_locked_manager_can_leave_by_force() {
     let node = Node::for_test();
     let daemon = node.start();
-    node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
-    key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
+    node.coffer(&["cluster", "unlock"]).refused("Error: This node is not part of a swarm");
+    key_in(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
-    let left = node.coffer(&["swarm", "leave", "--force"]);
-    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the swarm.\n"));
+    let left = node.coffer(&["cluster", "leave", "--force"]);
+    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
     assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     assert!(!node.state_dir().join("cluster").exists());
-    node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "unlock"]).refused("Error: This node is not part of a swarm");
+    node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
 }
 
@@ -117,9 +117,9 @@ fn a_locked_manager_can_leave_by_force() {
 fn cluster_created_with_autolock_unlocks_after_a_crash() {
     let node = Node::for_test();
     let daemon = node.start();
-    let key = key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
+    let key = key_in(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     node.secret("s", b"value");
-    assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).word(), key);
+    assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).word(), key);
     daemon.kill();
     let daemon = node.start();
     unlock(&node, &key);
@@ -132,11 +132,11 @@ fn cluster_created_with_autolock_unlocks_after_a_crash() {
 fn rotated_unlock_key_replaces_the_old_one() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.coffer(&["swarm", "unlock-key"]).refused("no unlock key is set");
-    node.coffer(&["swarm", "unlock-key", "--rotate"])
+    node.coffer(&["cluster", "unlock-key"]).refused("no unlock key is set");
+    node.coffer(&["cluster", "unlock-key", "--rotate"])
         .refused_by_daemon("cannot rotate because autolock is not turned on");
     let old = lock(&node);
-    let output = node.coffer(&["swarm", "unlock-key", "--rotate"]).assert_ok();
+    let output = node.coffer(&["cluster", "unlock-key", "--rotate"]).assert_ok();
     assert!(output.starts_with("Successfully rotated manager unlock key.\n\n"), "{output}");
     let new = key_in(&output);
     assert_ne!(old, new);
@@ -146,8 +146,8 @@ fn rotated_unlock_key_replaces_the_old_one() {
     try_unlock(&node, &old).refused_by_daemon(wrong);
     unlock(&node, &new);
     assert_eq!(
-        node.coffer(&["swarm", "update", "--autolock=false"]).assert_ok(),
-        "Swarm updated.\n"
+        node.coffer(&["cluster", "update", "--autolock=false"]).assert_ok(),
+        "Cluster updated.\n"
     );
     daemon.kill();
     let daemon = node.start();
@@ -162,7 +162,7 @@ fn rejected_swarm_update_changes_nothing() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let key = lock(&node);
-    let unlock_key = || node.coffer(&["swarm", "unlock-key", "-q"]).word();
+    let unlock_key = || node.coffer(&["cluster", "unlock-key", "-q"]).word();
     // Regression: this rejected update used to turn autolock off.
     let update = docker_update(&node, "&rotateManagerUnlockKey=true");
     let off = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;
@@ -189,7 +189,7 @@ fn rejected_swarm_update_changes_nothing() {
     assert!(rotated.contains(" 200 "), "{rotated}");
     assert!(!docker(&node, "GET /swarm/unlockkey", "").contains(&key));
     wait_until("the new key is active", || {
-        node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim() != key
+        node.coffer(&["cluster", "unlock-key", "-q"]).stdout.trim() != key
     });
     daemon.stop();
 }

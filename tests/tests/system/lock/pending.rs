@@ -35,13 +35,13 @@ fn disks_stay_unlocked_until_the_key_is_printed() {
     assert!(stderr.contains("cannot print the new unlock key"), "{stderr}");
     assert!(is_pending(one) && is_pending(two));
     // The pending unlock key must survive a rotation of the data key that encrypts it.
-    assert_eq!(one.coffer(&["swarm", "rotate-keys"]).code, Some(0));
+    assert_eq!(one.coffer(&["cluster", "rotate-keys"]).code, Some(0));
     cluster::wait_for_newer_key(&[one, two], 1);
-    let shown = two.coffer(&["swarm", "unlock-key"]);
+    let shown = two.coffer(&["cluster", "unlock-key"]);
     assert!(shown.code == Some(0) && shown.stderr.contains("It is now active"), "{shown:?}");
     assert_eq!([one, two].map(lock_version), [Some(1); 2]);
     assert!(!is_pending(one) && !is_pending(two));
-    assert_eq!(one.coffer(&["swarm", "unlock-key", "-q"]).word(), key_in(&shown.stdout));
+    assert_eq!(one.coffer(&["cluster", "unlock-key", "-q"]).word(), key_in(&shown.stdout));
 }
 
 #[test]
@@ -61,10 +61,10 @@ fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     let daemon = node.start();
     unlock(&node, &key);
     // With `-q`, the command prints the active key and does not activate the pending one.
-    let quiet = node.coffer(&["swarm", "unlock-key", "-q"]);
+    let quiet = node.coffer(&["cluster", "unlock-key", "-q"]);
     assert!(quiet.stdout.trim() == key && quiet.stderr.contains("is pending"), "{quiet:?}");
     assert_eq!(settled_version(&node), Some(1));
-    let shown = node.coffer(&["swarm", "unlock-key"]).stdout;
+    let shown = node.coffer(&["cluster", "unlock-key"]).stdout;
     assert!(shown.contains(&format!("still need the previous key: {key}")), "{shown}");
     assert_ne!(key_in(&shown), key);
     daemon.kill();
@@ -103,7 +103,7 @@ fn status_warns_until_the_unlock_key_is_printed() {
     let daemon = node.start();
     run_unread(&node, &["swarm", "init", "--autolock"]);
     assert!(is_pending(&node));
-    let key = key_in(&node.coffer(&["swarm", "unlock-key"]).stdout);
+    let key = key_in(&node.coffer(&["cluster", "unlock-key"]).stdout);
     assert!(!is_pending(&node));
     daemon.kill();
     let _daemon = node.start();

@@ -41,12 +41,12 @@ fn join<'a>(first: &Node, node: &'a Node) -> Daemon<'a> {
 #[track_caller]
 fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     let daemon = Daemon::start(node, cofferd_at(node, addr));
-    let output = first.coffer(&["swarm", "join-token", "manager"]).assert_ok();
+    let output = first.coffer(&["cluster", "join-token", "manager"]).assert_ok();
     let command =
         output.lines().find(|line| line.contains("--token")).expect("the join command is printed");
     let mut words = command.split_whitespace().skip(4);
     let (token, addr) = (words.next().unwrap(), words.next().unwrap());
-    node.coffer(&["swarm", "join", "--token", token, addr]).assert_ok();
+    node.coffer(&["cluster", "join", "--token", token, addr]).assert_ok();
     daemon
 }
 
@@ -78,7 +78,7 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
     DiskKey::parse_locked(&disk_key_file(late), &parsed(&key)).map(drop).expect("the same key");
     // One manager is offline during the rotation.
     third.kill();
-    let rotated = one.coffer(&["swarm", "unlock-key", "--rotate"]);
+    let rotated = one.coffer(&["cluster", "unlock-key", "--rotate"]);
     let newer = key_in(&rotated.stdout);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     let named = format!("These managers have not confirmed the change: {}. ", host.trim());
@@ -108,7 +108,7 @@ fn unlock_key_is_shown_without_quorum() {
     let second = join_at(&one, &two, &address);
     wait_until("both managers are voters", || cluster::voters(&one) == 2);
     let key = lock(&two);
-    let show = ["swarm", "unlock-key", "-q"];
+    let show = ["cluster", "unlock-key", "-q"];
     assert_eq!(one.coffer(&show).word(), key);
     second.kill();
     let _second = Daemon::start(&two, cofferd_at(&two, &address));
@@ -128,7 +128,7 @@ fn join_survives_the_managers_tls_key_rotation() {
     let [one, two] = cluster::nodes::<2>();
     let _daemons = [one.start_cluster(), two.start()];
     let address = one.address().expect("the node has an address").to_owned();
-    let mut update = one.coffer_command(&["swarm", "update", "--autolock=true"]);
+    let mut update = one.coffer_command(&["cluster", "update", "--autolock=true"]);
     let followed = one.state_dir().join("cluster").join(rollovers::NAME);
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
@@ -143,8 +143,9 @@ fn join_survives_the_managers_tls_key_rotation() {
         address.clone()
     });
     let token = cluster::token(&one, "manager");
-    let joined = two.coffer(&["swarm", "join", "--token", &token, &proxy.expect("a port is free")]);
-    assert_eq!(joined.word(), "This node joined a swarm as a manager.");
+    let joined =
+        two.coffer(&["cluster", "join", "--token", &token, &proxy.expect("a port is free")]);
+    assert_eq!(joined.word(), "This node joined a cluster as a manager.");
     assert!(count.load(Ordering::SeqCst) > 2, "the key was changed in between");
 }
 
@@ -166,8 +167,8 @@ fn a_manager_is_unlocked_without_waiting_for_the_others() {
     unlock(one, &key);
     assert!(!is_locked(one), "the manager should unlock without its peers");
     wait_until("status reports the missing majority", || one.coffer(&["status"]).code == Some(2));
-    let left = one.coffer(&["swarm", "leave", "--force"]);
-    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the swarm.\n"));
+    let left = one.coffer(&["cluster", "leave", "--force"]);
+    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
     assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     alone.kill();
 }
@@ -189,7 +190,7 @@ fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     }
     let alone = one.start();
     assert!(is_locked(one));
-    let force = ["swarm", "init", "--force-new-cluster", "--yes"];
+    let force = ["cluster", "init", "--force-new-cluster", "--yes"];
     let wrong = one.coffer_reading(&force, b"SWMKEY-1-nonsense\n");
     assert!(wrong.code == Some(1) && is_locked(one), "{wrong:?}");
     wait_until("another key may be tried", || {

@@ -49,7 +49,7 @@ fn queries(value: &Value, found: &mut Vec<String>) {
 fn documented_metrics_match_served_metrics() {
     let node = Node::for_test();
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let page = http_get(&addr, "/metrics").body;
     let served = served(&page);
     assert!(served.len() > 30, "{served:?}");

@@ -25,7 +25,7 @@ pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
 fn leader_reports_each_managers_progress() {
     let [first, second] = nodes::<2>();
     let (one, addr) = start(&first);
-    first.coffer(&["swarm", "init"]).assert_ok();
+    first.coffer(&["cluster", "init"]).assert_ok();
     let other = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
     let (own, second_id) = (id(&first), id(&second));
@@ -87,7 +87,7 @@ fn leader_reports_each_managers_progress() {
 fn metrics_contain_no_object_names_or_values() {
     let node = Node::for_test();
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let canary = "zk8q7canary";
     let secret =
         ["secret", "create", "-l", "zk8q7canary-label=zk8q7canary", "zk8q7canary-secret", "-"];
@@ -101,7 +101,7 @@ fn metrics_contain_no_object_names_or_values() {
     let service = ["service", "create", "-d", "--name", "zk8q7canary-service", "--secret"];
     let rest = ["zk8q7canary-secret", "--", "sh", "-c", &script];
     node.coffer(&[&service[..], &rest[..]].concat()).assert_ok();
-    let tokens = node.coffer(&["swarm", "join-token", "-q", "manager"]).word();
+    let tokens = node.coffer(&["cluster", "join-token", "-q", "manager"]).word();
     for path in ["/metrics", "/readyz", "/healthz", "/zk8q7canary"] {
         let body = http_get(&addr, path).body;
         assert!(!body.contains(canary), "{path}: {body}");

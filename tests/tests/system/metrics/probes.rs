@@ -20,11 +20,11 @@ fn node_is_live_immediately_and_ready_once_serving() {
     assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
     let unready = http_get(&addr, "/readyz");
     assert_eq!(unready.status, 503);
-    assert!(unready.body.contains("not in a cluster: run coffer swarm init"), "{unready:?}");
-    node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
+    assert!(unready.body.contains("not in a cluster: run coffer cluster init"), "{unready:?}");
+    node.coffer(&["cluster", "init", "--autolock"]).assert_ok();
     assert_eq!(http_get(&addr, "/readyz"), answer(200, "ready\n"));
     assert_eq!(http_get(&addr, "/nothing").status, 404);
-    let key = node.coffer(&["swarm", "unlock-key", "-q"]).word();
+    let key = node.coffer(&["cluster", "unlock-key", "-q"]).word();
     daemon.stop();
 
     let daemon = start_at(&node, &addr);
@@ -33,7 +33,7 @@ fn node_is_live_immediately_and_ready_once_serving() {
     assert!(unready.status == 503 && unready.body.contains("locked"), "{unready:?}");
     let page = http_get(&addr, "/metrics").body;
     assert!(page.contains("\ncoffer_locked 1\n") && !page.contains("coffer_raft"), "{page}");
-    node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until("the node is ready", || http_get(&addr, "/readyz").status == 200);
     assert!(http_get(&addr, "/metrics").body.contains("\ncoffer_locked 0\n"));
     daemon.stop();
@@ -45,7 +45,7 @@ fn node_is_live_immediately_and_ready_once_serving() {
 fn single_manager_stays_healthy_and_reports_a_leader() {
     let node = Node::for_test();
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     holds_for("the manager is healthy", Duration::from_secs(4), || {
         let status = node.coffer(&["status"]);
         let page = http_get(&addr, "/metrics").body;
@@ -61,7 +61,7 @@ fn single_manager_stays_healthy_and_reports_a_leader() {
 fn manager_without_quorum_is_live_but_not_ready() {
     let [first, second] = nodes::<2>();
     let (_one, addr) = start(&first);
-    first.coffer(&["swarm", "init"]).assert_ok();
+    first.coffer(&["cluster", "init"]).assert_ok();
     let other = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
     wait_until("the cluster is ready", || http_get(&addr, "/readyz").status == 200);
@@ -85,7 +85,7 @@ fn manager_without_quorum_is_live_but_not_ready() {
 fn no_node_is_healthy_without_a_majority() {
     let nodes = nodes::<5>();
     let (daemons, addrs): (Vec<_>, Vec<_>) = nodes.iter().map(start).unzip();
-    nodes[0].coffer(&["swarm", "init"]).assert_ok();
+    nodes[0].coffer(&["cluster", "init"]).assert_ok();
     for (node, role) in nodes[1..].iter().zip(["manager", "manager", "manager", "worker"]) {
         join(node, &nodes[0], &token(&nodes[0], role)).assert_ok();
     }
@@ -116,7 +116,7 @@ fn no_node_is_healthy_without_a_majority() {
 fn daemon_shuts_down_cleanly_while_being_probed() {
     let [node] = nodes::<1>();
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     let asking =
         std::thread::spawn(
             move || while coffer_tests::http::try_http_get(&addr, "/readyz").is_some() {},

@@ -188,7 +188,7 @@ fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<WatchedNode<'a>> {
 /// Forms a cluster from nodes that are already running.
 #[track_caller]
 fn join_all(nodes: &[Node]) {
-    nodes[0].coffer(&["swarm", "init"]).assert_ok();
+    nodes[0].coffer(&["cluster", "init"]).assert_ok();
     let token = token(&nodes[0], "manager");
     for node in &nodes[1..] {
         join(node, &nodes[0], &token).assert_ok();
@@ -202,6 +202,6 @@ fn join_all(nodes: &[Node]) {
 #[track_caller]
 fn end_hold(node: &Node) {
     wait_until("the hold has begun and can be ended", || {
-        node.coffer(&["swarm", "time", "--end-hold"]).stdout.contains("The hold has ended")
+        node.coffer(&["cluster", "time", "--end-hold"]).stdout.contains("The hold has ended")
     });
 }

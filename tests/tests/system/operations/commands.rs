@@ -135,17 +135,17 @@ impl Cluster<'_> {
             Operation::Promote => (manager, format!("node promote {id}")),
             Operation::Demote | Operation::Retire => (manager, format!("node demote {id}")),
             Operation::Remove => (manager, format!("node rm --force {id}")),
-            Operation::Leave => (target, "swarm leave".to_owned()),
-            Operation::ForceLeave => (target, "swarm leave --force".to_owned()),
+            Operation::Leave => (target, "cluster leave".to_owned()),
+            Operation::ForceLeave => (target, "cluster leave --force".to_owned()),
             Operation::Renew => (manager, format!("node renew {id}")),
-            Operation::RotateRoot => (manager, "swarm ca --rotate".to_owned()),
+            Operation::RotateRoot => (manager, "cluster ca --rotate".to_owned()),
             Operation::RotateCompromisedRoot => {
-                (manager, "swarm ca --rotate --compromised".to_owned())
+                (manager, "cluster ca --rotate --compromised".to_owned())
             }
-            Operation::RotateDataKey => (manager, "swarm rotate-keys".to_owned()),
-            Operation::LockOn => (manager, "swarm update --autolock=true".to_owned()),
-            Operation::LockOff => (manager, "swarm update --autolock=false".to_owned()),
-            Operation::RotateUnlockKey => (manager, "swarm unlock-key --rotate".to_owned()),
+            Operation::RotateDataKey => (manager, "cluster rotate-keys".to_owned()),
+            Operation::LockOn => (manager, "cluster update --autolock=true".to_owned()),
+            Operation::LockOff => (manager, "cluster update --autolock=false".to_owned()),
+            Operation::RotateUnlockKey => (manager, "cluster unlock-key --rotate".to_owned()),
             Operation::Move => (target, String::new()),
         };
         Some(Plan { operation, on, target, line })
@@ -181,9 +181,9 @@ impl Cluster<'_> {
 
     fn join_line(&self, manager: usize, role: &str) -> Option<String> {
         let manager = &self.machines[manager];
-        let run = manager.spawn(&["swarm", "join-token", "-q", role]).finish(TIMEOUT);
+        let run = manager.spawn(&["cluster", "join-token", "-q", role]).finish(TIMEOUT);
         let token = Some(run.stdout.trim()).filter(|_| run.code == Some(0))?;
-        Some(format!("swarm join --token {token} {}", manager.address))
+        Some(format!("cluster join --token {token} {}", manager.address))
     }
 
     /// Runs a command. `meanwhile` runs concurrently, and returns how much longer to wait for the

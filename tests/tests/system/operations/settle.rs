@@ -101,9 +101,9 @@ impl Cluster<'_> {
         }
         if self.episode.may_be_ahead {
             let leader = self.machines[survey.leader].node;
-            if leader.coffer(&["status"]).stdout.contains("swarm time --set-back") {
+            if leader.coffer(&["status"]).stdout.contains("cluster time --set-back") {
                 self.journal.count("cleanup", "time set back");
-                let run = leader.coffer(&["swarm", "time", "--set-back", "--yes"]);
+                let run = leader.coffer(&["cluster", "time", "--set-back", "--yes"]);
                 return Err(format!("the time was ahead: {run:?}"));
             }
         }
@@ -116,7 +116,7 @@ impl Cluster<'_> {
         }
         let is_voter = |member: &Value| member["Voter"] == true;
         require(survey.members().iter().all(is_voter), "a learner is left")?;
-        let rotation = self.machines[survey.leader].node.coffer(&["swarm", "ca", "--status"]);
+        let rotation = self.machines[survey.leader].node.coffer(&["cluster", "ca", "--status"]);
         require(rotation.stderr.contains("no root CA rotation"), &format!("{rotation:?}"))?;
         Ok(survey)
     }
@@ -163,7 +163,7 @@ impl Cluster<'_> {
             let Some(reason) = self.reason_to_reset(survey, at, *since) else { continue };
             self.journal.note(&format!("reset {at}: {reason}"));
             self.machines[at].id = None;
-            if self.machines[at].node.coffer(&["swarm", "leave", "--force"]).code == Some(0) {
+            if self.machines[at].node.coffer(&["cluster", "leave", "--force"]).code == Some(0) {
                 self.journal.count("cleanup", reason);
             }
             has_reset = true;
@@ -193,7 +193,7 @@ impl Cluster<'_> {
         // them to confirm its demotion.
         let is_worker = status["ConnectedManager"].is_string();
         let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= known.len() };
-        if list(status, "Warnings").iter().any(|one| text(one, "Hint").contains("swarm leave")) {
+        if list(status, "Warnings").iter().any(|one| text(one, "Hint").contains("cluster leave")) {
             Some("left as its status advised")
         } else if self.episode.has_compromised_root {
             Some("left after missing a compromised rotation")

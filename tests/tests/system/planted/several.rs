@@ -73,12 +73,12 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
         proxies.set_pid(at, Some(started.pid()));
         daemons.push(started.ready());
         if at == 0 {
-            node.coffer(&["swarm", "init"]).assert_ok();
+            node.coffer(&["cluster", "init"]).assert_ok();
             continue;
         }
         let token = coffer_tests::cluster::token(&nodes[0], "manager");
         let proxy_addr = nodes[0].advertised().expect("the node has an address");
-        node.coffer(&["swarm", "join", "--token", &token, proxy_addr]).assert_ok();
+        node.coffer(&["cluster", "join", "--token", &token, proxy_addr]).assert_ok();
     }
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
     for node in &nodes {

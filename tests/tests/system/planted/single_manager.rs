@@ -95,7 +95,7 @@ fn snapshot_preserves_all_objects() {
         create(&node, "before", b"one");
         create(&node, "newest", b"two");
         // This writes a full snapshot and purges all older log entries.
-        node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        node.coffer(&["cluster", "rotate-keys"]).assert_ok();
         daemon.kill();
         let _daemon = restarted(&node)?;
         let names = lines(&node, &["config", "ls", "--format", "{{.Name}}"])?;
@@ -111,7 +111,7 @@ fn values_decrypt_after_key_rotation_and_restart() {
         let node = planted.node();
         let daemon = node.start_cluster();
         create(&node, "c", b"one");
-        node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        node.coffer(&["cluster", "rotate-keys"]).assert_ok();
         daemon.kill();
         let _daemon = restarted(&node)?;
         inspect(&node, "c").map(|_| ())

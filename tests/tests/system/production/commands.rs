@@ -80,9 +80,9 @@ impl Cluster<'_> {
             Operation::ChangeRole => self.plan_role_change(),
             Operation::Drain => format!("node update --availability drain {id}"),
             Operation::RenewNode => format!("node renew {id}"),
-            Operation::RotateDataKey => "swarm rotate-keys".into(),
-            Operation::RotateUnlockKey => "swarm unlock-key --rotate".into(),
-            Operation::RotateNodeRoot => "swarm ca --rotate".into(),
+            Operation::RotateDataKey => "cluster rotate-keys".into(),
+            Operation::RotateUnlockKey => "cluster unlock-key --rotate".into(),
+            Operation::RotateNodeRoot => "cluster ca --rotate".into(),
             // A new root replaces all certificates, so none would get old enough to renew itself.
             Operation::RotateWorkloadCa if self.is_steady => "cert ca rotate".into(),
             Operation::RotateWorkloadCa => "cert ca rotate --root -d".into(),

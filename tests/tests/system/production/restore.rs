@@ -24,7 +24,7 @@ const INVENTORY: [&str; 13] = [
     "volume ls -q",
     "access ls",
     "cert roots",
-    "swarm api --ca",
+    "cluster api --ca",
 ];
 const CERTIFICATES: &str = "cert ls --all -q";
 

@@ -89,7 +89,7 @@ impl Cluster<'_> {
             self.wait(&format!("DNS on {at}"), || check_dns(&self.hosts.address(*at)));
         }
         self.wait("the rotation of the nodes' root", || {
-            let run = manager.coffer(&["swarm", "ca", "--status"]);
+            let run = manager.coffer(&["cluster", "ca", "--status"]);
             require(run.stderr.contains("no root CA rotation"), &run.stdout)
         });
         clients.writes.check(&self.manager_nodes());

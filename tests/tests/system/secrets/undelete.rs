@@ -23,8 +23,8 @@ fn deleted_secret_survives_key_rotation_and_restart() {
     as_root(&node, "secret rm db");
     refused(node.coffer(&["secret", "read", &id]), "not found");
     // The rotation destroys the old data key and writes a snapshot.
-    as_root(&node, "swarm update --keep-deleted 30d");
-    as_root(&node, "swarm rotate-keys");
+    as_root(&node, "cluster update --keep-deleted 30d");
+    as_root(&node, "cluster rotate-keys");
     daemon.stop();
     let daemon = node.start();
     assert!(node.coffer(&["status"]).stdout.contains("keep deleted 30d"));
@@ -90,10 +90,10 @@ fn expired_secret_is_purged_and_audited() {
     as_root(&node, "config rm motd");
     assert_eq!(as_root(&node, DELETED), "prod/Shop/db");
     refused(node.coffer(&words("config ls --deleted")), "only for secrets");
-    refused(node.coffer(&words("swarm update --keep-deleted 366d")), "at most 365d");
-    as_root(&node, "swarm update --keep-deleted 1s");
+    refused(node.coffer(&words("cluster update --keep-deleted 366d")), "at most 365d");
+    as_root(&node, "cluster update --keep-deleted 1s");
     wait_for_record(&node, "prod/Shop/db", "purge,-,purged after the retention period");
-    as_root(&node, "swarm update --keep-deleted 0");
+    as_root(&node, "cluster update --keep-deleted 0");
     node.secret("db", b"two");
     as_root(&node, "secret rm db");
     assert_eq!(as_root(&node, DELETED), "");
@@ -107,7 +107,7 @@ fn team_cannot_see_or_evict_other_deleted_secrets() {
     let mut command = node.cofferd();
     command.args(["--memory-budget", "400000"]);
     let daemon = Daemon::start(&node, command);
-    as_root(&node, "swarm init");
+    as_root(&node, "cluster init");
     let dev = Person::new("dev").invited(&node, "--role developer --names prod/shop/*");
     let [hidden, ..] = ["prod/bank/db", "prod/shop/z", "prod/shop/a"].map(|name| {
         let id = node.secret(name, &[b'v'; 10_000]);

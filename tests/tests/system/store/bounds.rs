@@ -15,7 +15,7 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     let mut command = node.cofferd();
     command.args(["--memory-budget", "100000"]);
     let daemon = Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     node.secret("a", &[b'v'; 60_000]);
     let refused = node.coffer_reading(&["secret", "create", "b", "-"], &[b'v'; 60_000]);
     assert_eq!(refused.code, Some(1));

@@ -21,7 +21,7 @@ fn data_key_rotation_survives_a_kill() {
     node.secret("db", b"kept");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
-    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     daemon.kill();
 
     let daemon = node.start();

@@ -223,7 +223,7 @@ fn events_command_warns_when_requested_history_was_discarded() {
     let args = ["events", "--since", "1h", "--no-follow", "--filter", "type=secret"];
     wait_until("the event is listed", || node.coffer(&args).assert_ok().contains("secret create"));
     // A key rotation purges the log up to the newest snapshot, which is where a restart begins.
-    node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys"]).assert_ok();
     daemon.stop();
     let daemon = node.start();
     let run = node.coffer(&args);

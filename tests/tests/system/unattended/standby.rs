@@ -171,7 +171,7 @@ fn round_waits_for_a_container_to_be_signaled() {
 #[ignore = "needs systemd: run .ci/run"]
 fn round_waits_for_a_unit_at_both_steps() {
     let machine = Machine::for_test();
-    machine.run("apt-get install -y /media/coffer.deb && coffer swarm init");
+    machine.run("apt-get install -y /media/coffer.deb && coffer cluster init");
     machine.ok(SCHEDULED);
     machine.ok(&format!("volume create shop {BOTH}"));
     let loads = ["current", "standby"]

@@ -15,7 +15,7 @@ use crate::end_to_end::clean_root::Machine;
 use devices::{Device, SWTPM};
 
 fn create_locked_cluster(node: &Node) {
-    node.coffer(&["swarm", "init", "--autolock"]).succeeded();
+    node.coffer(&["cluster", "init", "--autolock"]).succeeded();
     node.secret("password", b"value");
     wait_for_copy(node, 1);
 }
@@ -62,7 +62,7 @@ fn state_copied_to_another_tpm_stays_locked() {
     let (tpm, other) = (Device::tpm(&tools), Device::tpm(&tools));
     let daemon = tpm.start_daemon(&node);
     create_locked_cluster(&node);
-    let key = node.coffer(&["swarm", "unlock-key", "-q"]).assert_ok();
+    let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
     daemon.kill();
     let mut cp = Command::new("cp");
     Run::of(cp.arg("-a").arg(node.state_dir()).arg(copy.state_dir()), b"").assert_ok();
@@ -74,7 +74,7 @@ fn state_copied_to_another_tpm_stays_locked() {
     // After a motherboard replacement, the operator enters the key once.
     let stored = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();
     let before = stored();
-    copy.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    copy.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until("the manager enrolls with the new TPM", || stored() != before);
     daemon.kill();
     let _daemon = other.start_daemon(&copy);
@@ -200,14 +200,14 @@ fn unlock_recipes_work_under_the_packaged_unit() {
     ] {
         let settings = format!("COFFERD_UNLOCK_COMMAND=/usr/share/coffer/recipes/{settings}");
         machine.run(&format!("echo '{settings}' >/etc/default/coffer && systemctl restart coffer"));
-        machine.run("coffer swarm init --autolock");
+        machine.run("coffer cluster init --autolock");
         wait_for_success("test -e /var/lib/coffer/cluster/unlock-key.1");
         // A reload replaces the daemon without restarting the unit, as an upgrade does.
         for action in ["restart", "reload"] {
             machine.run(&format!("systemctl {action} coffer"));
             wait_for_success("coffer secret ls && coffer status");
         }
-        machine.run("coffer swarm leave --force");
+        machine.run("coffer cluster leave --force");
     }
     assert!(!machine.run("journalctl --no-pager").contains("SWMKEY"));
 }

@@ -20,7 +20,7 @@ pub(crate) const FAILS: &str = "echo 'No such device' >&2; exit 3";
 /// Hangs in a child process, whose arguments include the script's path.
 const HANGS: &str = "tail -n 0 -f \"$0.hangs\" & wait";
 const WRONG_KEY: &str = "echo SWMKEY-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-const ROTATE: [&str; 4] = ["swarm", "unlock-key", "--rotate", "-q"];
+const ROTATE: [&str; 4] = ["cluster", "unlock-key", "--rotate", "-q"];
 
 /// Replaces the node's unlock command with a shell script, and returns its path.
 pub(crate) fn set_command(node: &Node, script: &str) -> PathBuf {
@@ -47,9 +47,9 @@ fn nodes<const COUNT: usize>(test_interval: &str) -> [Node; COUNT] {
 /// Starts a cluster with autolock, and returns its daemon and its unlock key.
 fn start_autolocked(node: &Node) -> (Daemon<'_>, String) {
     let daemon = node.start();
-    node.coffer(&["swarm", "init", "--autolock"]).succeeded();
+    node.coffer(&["cluster", "init", "--autolock"]).succeeded();
     assert_eq!(copies(node), ["1"]);
-    (daemon, node.coffer(&["swarm", "unlock-key", "-q"]).word())
+    (daemon, node.coffer(&["cluster", "unlock-key", "-q"]).word())
 }
 
 /// Returns the versions of which a node has a copy.
@@ -85,7 +85,7 @@ fn wait_until_ready(node: &Node) {
 }
 
 fn type_key(node: &Node, key: &str) {
-    node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
 }
 
 fn is_hanging(node: &Node) -> bool {
@@ -102,7 +102,7 @@ fn unlock_key_copies_follow_roles_and_rotations() {
     let [first, joined, promoted] = &nodes("24h");
     let _daemons = (first.start_cluster(), promoted.start());
     let id = cluster::add_worker(promoted, first);
-    first.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+    first.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
     assert_eq!(copies(first), ["1"]);
     assert!(copies(promoted).is_empty());
     let daemon = joined.start();
@@ -127,7 +127,7 @@ fn unlock_key_copies_follow_roles_and_rotations() {
 
     cluster::demote(first, &id);
     wait_for_copies(promoted, &[]);
-    first.coffer(&["swarm", "update", "--autolock=false"]).succeeded();
+    first.coffer(&["cluster", "update", "--autolock=false"]).succeeded();
     wait_for_copies(first, &[]);
     wait_for_copies(joined, &[]);
 }
@@ -146,7 +146,7 @@ fn disk_keeps_its_copy_until_a_rotation_finishes() {
     // A daemon that stops while it encrypts the new key must not switch to that key.
     set_command(node, &format!("[ $1 = decrypt ] && exec {WORKS}; {HANGS}"));
     std::thread::scope(|scope| {
-        scope.spawn(|| node.coffer(&["swarm", "unlock-key"]));
+        scope.spawn(|| node.coffer(&["cluster", "unlock-key"]));
         wait_until("the command hangs", || is_hanging(node));
         // This also waits for the command's processes to exit.
         daemon.kill();
@@ -161,7 +161,7 @@ fn disk_keeps_its_copy_until_a_rotation_finishes() {
 
     // A forced cluster keeps the copy, even if it cannot be created again.
     set_command(node, FAILS);
-    node.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).succeeded();
+    node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).succeeded();
     assert_eq!(copies(node), ["2"]);
 }
 
@@ -234,7 +234,7 @@ fn slow_unlock_command_keeps_running_while_the_disk_locks() {
     let _daemon = node.start_cluster();
     let wait = "until grep -q 'disk is locked' \"${0%/*}/cofferd.err\"; do sleep 0.1; done";
     set_command(node, &format!("echo $1 >>\"$0.calls\"; {wait}; {WORKS}"));
-    node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+    node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
     assert_eq!(copies(node), ["1"]);
     let calls = fs::read_to_string(node.scratch().path("unlock.calls")).unwrap();
     assert_eq!(calls, "encrypt\ndecrypt\n");

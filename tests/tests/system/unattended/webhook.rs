@@ -56,7 +56,7 @@ fn hanging_receiver_blocks_nothing_and_loses_nothing() {
     node.secret("db", b"value");
     refused(node.coffer(&["webhook", "test"]), "no response within 5 s");
     // This also writes a snapshot, from which the daemon restarts.
-    node.coffer(&words("swarm rotate-keys")).succeeded();
+    node.coffer(&words("cluster rotate-keys")).succeeded();
     daemon.stop();
 
     receiver.respond_with(Some(200));

@@ -91,10 +91,10 @@ impl<'a> Fleet<'a> {
             reloads: 0,
         });
         let first = &nodes[0];
-        build.coffer(first, "swarm init", "").assert_ok();
+        build.coffer(first, "cluster init", "").assert_ok();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
             let (token, address) = (cluster::token(first, role), first.address().unwrap());
-            let joined = build.coffer(node, &format!("swarm join --token {token} {address}"), "");
+            let joined = build.coffer(node, &format!("cluster join --token {token} {address}"), "");
             // On a busy machine, the join may time out and finish in the background.
             if !joined.stderr.contains("Timeout was reached before node joined.") {
                 joined.succeeded();
@@ -185,7 +185,7 @@ impl<'a> Fleet<'a> {
     pub fn rotate_data_key(&self) {
         let Member { node, build, .. } = self.members[0];
         let before = wait_for("the data key's status", || cluster::keys(node)).epoch;
-        build.coffer(node, "swarm rotate-keys", "").succeeded();
+        build.coffer(node, "cluster rotate-keys", "").succeeded();
         cluster::wait_for_newer_key(&self.managers(), before);
     }
 

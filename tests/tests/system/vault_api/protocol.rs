@@ -142,7 +142,7 @@ fn missing_vault_features_are_refused_by_name() {
         ("sys/wrapping/unwrap", "", "response wrapping"),
         ("sys/rekey/init", "", "sys/rekey"),
         ("sys/generate-root/attempt", "", "sys/generate-root"),
-        ("sys/unseal", "", "coffer swarm unlock"),
+        ("sys/unseal", "", "coffer cluster unlock"),
         ("sys/revoke/secret/a", "", "no leases"),
         ("sys/policies/acl/a", "", "coffer access grant"),
         ("transit/sign/a", "", "transit secrets engine"),
@@ -162,7 +162,7 @@ fn missing_vault_features_are_refused_by_name() {
     }
     // These two paths need no token.
     stranger.post("auth/cert/login", &json!({})).refused(400, "logins other than");
-    stranger.post("sys/init", &value).refused(400, "coffer swarm init");
+    stranger.post("sys/init", &value).refused(400, "coffer cluster init");
     root.get("nope/a").refused(404, "no handler for route");
     assert!(root.get("secret/a").expect(404)["warnings"].to_string().contains("kv get"));
     root.get("secret/destroy/a").refused(405, "unsupported operation");
@@ -176,7 +176,7 @@ fn health_reports_a_new_or_locked_node() {
     assert_eq!(client.get("sys/health").expect(501)["initialized"], false);
     client.get("sys/health?uninitcode=299&other=1").expect(299);
     client.get("secret/data/a").expect(503);
-    as_root(&node, "swarm init --autolock");
+    as_root(&node, "cluster init --autolock");
     Client::of(&node).send("HEAD", "sys/health", b"").expect(200);
     client.get("sys/health?activecode=101").expect(400);
     assert!(!as_root(&node, "audit tail").contains("Health"));

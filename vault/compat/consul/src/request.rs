@@ -94,26 +94,10 @@ impl ApiRequest {
 
 /// Parses a duration in Go's format, such as `1m30s` or `1.5h`.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut total, mut rest) = (Duration::ZERO, if text == "0" { "0s" } else { text });
-    loop {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit_secs = match unit {
-            "ns" => 1e-9,
-            "us" | "\u{b5}s" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3_600.0,
-            _ => return None,
-        };
-        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit_secs).ok()?;
-        (total, rest) = (total.checked_add(part)?, tail);
-        if rest.is_empty() {
-            return Some(total);
-        }
-    }
+    // Consul has no unit for days.
+    coffer_core::time::parse_duration(text)
+        .filter(|_| !text.contains('d'))
+        .map(Duration::from_nanos)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::query::Query;
 use crate::response::{HttpResult, created, done, ok};
 use crate::{Backend, body, services};
 
-const NO_OVERLAY: &str = "this swarm has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
+const NO_OVERLAY: &str = "this cluster has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
 const NO_ENGINE: &str = "this request needs a Docker Engine, and none is available to you on this node. To create a network for services, use 'docker network create -d overlay'";
 /// The label that holds the stack's name on each of its objects.
 pub(crate) const STACK: &str = "com.docker.stack.namespace";

@@ -143,7 +143,7 @@ impl PendingKey {
             tracing::warn!(
                 error = refused.message,
                 "cannot activate the unlock key that a Docker client fetched; \
-                 run 'coffer swarm unlock-key'"
+                 run 'coffer cluster unlock-key'"
             );
         }
     }

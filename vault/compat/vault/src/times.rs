@@ -1,9 +1,11 @@
 //! Times and durations in Go's formats.
 
+use coffer_core::time::parse_duration_secs;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-const SECOND_NANOS: u128 = 1_000_000_000;
+/// The longest duration that Go can represent.
+const SECS_MAX: u64 = i64::MAX.unsigned_abs() / 1_000_000_000;
 
 /// Formats nanoseconds since the Unix epoch as RFC 3339, or 0 as an empty string.
 pub(crate) fn timestamp(nanos: i64) -> String {
@@ -24,28 +26,12 @@ pub(crate) fn duration(secs: u64) -> String {
 ///
 /// The result is rounded up, because 0 often means "no limit".
 pub(crate) fn parse_secs(text: &str) -> Option<u64> {
-    let is_numeric = |letter: char| letter.is_ascii_digit() || letter == '.';
-    let (mut rest, mut nanos) = (text, 0_u128);
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|it| !is_numeric(it)).unwrap_or(rest.len()));
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        let unit_nanos = match unit {
-            "ns" => 1,
-            "us" | "\u{b5}s" => 1_000,
-            "ms" => 1_000_000,
-            "s" => SECOND_NANOS,
-            "" if number == text => SECOND_NANOS,
-            "m" => 60 * SECOND_NANOS,
-            "h" => 3_600 * SECOND_NANOS,
-            "d" => 86_400 * SECOND_NANOS,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let digits: u128 = [whole, fraction].concat().parse().ok()?;
-        let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-        nanos = nanos.checked_add(digits.checked_mul(unit_nanos)?.div_ceil(scale))?;
-        rest = tail;
-    }
-    let secs = nanos.div_ceil(SECOND_NANOS);
-    i64::try_from(secs.checked_mul(SECOND_NANOS)?).ok().and_then(|_| secs.try_into().ok())
+    let secs = match text {
+        "" => 0,
+        _ if text.chars().all(|c| c.is_ascii_digit() || c == '.') => {
+            parse_duration_secs(&format!("{text}s"))?
+        }
+        _ => parse_duration_secs(text)?,
+    };
+    (secs <= SECS_MAX).then_some(secs)
 }

@@ -66,7 +66,7 @@ const ROOT_CERTIFICATE: CallRule =
     CallRule::Admin("the root certificate decides which nodes are managers");
 const WORKLOAD_CA: CallRule = CallRule::Admin("the workload CA can sign any name");
 const SETTINGS: CallRule =
-    CallRule::Admin("autolock and the other settings apply to the whole swarm");
+    CallRule::Admin("autolock and the other settings apply to the whole cluster");
 const UNLOCK_KEY: CallRule = CallRule::Admin("the unlock key decrypts the managers' disks");
 const WEBHOOK: CallRule = CallRule::Admin("the webhook receives warnings for the whole cluster");
 const OTHER_CLUSTER: CallRule =

@@ -6,7 +6,7 @@ use super::names::{Names, SubjectName};
 use super::role::Role;
 use crate::audit::attribution::Note;
 use crate::id::ObjectId;
-use crate::time::{Timestamp, lifetime};
+use crate::time::{Timestamp, format_duration};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -66,7 +66,7 @@ impl RequestedGrant {
     /// Formats the request as the arguments of `coffer access grant`.
     pub(super) fn as_grant(&self) -> String {
         let Self { subject, role, names, duration_secs, .. } = self;
-        format!("{subject} {role} '{names}' --for {}", lifetime(*duration_secs))
+        format!("{subject} {role} '{names}' --for {}", format_duration(*duration_secs))
     }
 }
 

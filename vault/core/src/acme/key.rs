@@ -10,7 +10,7 @@ use crate::access::{
 };
 use crate::id::ObjectId;
 use crate::name::ServiceName;
-use crate::time::{Timestamp, lifetime};
+use crate::time::{Timestamp, format_duration};
 use crate::workload::limits::{PATTERNS_MAX, PROFILE_BYTES_MAX};
 use crate::workload::{CertificateRequest, Holder, Profile, Variables};
 
@@ -163,7 +163,7 @@ impl ExternalKey {
         if !(1..=KEY_TTL_MAX_SECS).contains(&ttl_secs) {
             return Err(invalid(format!(
                 "--ttl must be between 1s and {}",
-                lifetime(KEY_TTL_MAX_SECS)
+                format_duration(KEY_TTL_MAX_SECS)
             )));
         }
         let creator = rights.identity().map(|one| Creator { name: one.name.clone(), id: one.id });

@@ -136,17 +136,17 @@ pub struct TrustInstructions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RootRefusal {
     #[error(
-        "a root CA rotation is in progress; wait for it to finish (coffer swarm ca --status), or abort it with: coffer swarm ca --abort"
+        "a root CA rotation is in progress; wait for it to finish (coffer cluster ca --status), or abort it with: coffer cluster ca --abort"
     )]
     Running,
     #[error("all root CA generation numbers have been used")]
     Exhausted,
     #[error("no root CA rotation is in progress")]
     NoRotation,
-    #[error("the root CA rotation has advanced in the meantime; see: coffer swarm ca --status")]
+    #[error("the root CA rotation has advanced in the meantime; see: coffer cluster ca --status")]
     OutOfStep,
     #[error(
-        "cannot abort: nodes already trust only the new root CA. To replace it, rotate again: coffer swarm ca --rotate"
+        "cannot abort: nodes already trust only the new root CA. To replace it, rotate again: coffer cluster ca --rotate"
     )]
     TooLate,
     #[error("the root CA rotation is already being aborted")]
@@ -160,7 +160,7 @@ pub enum RootRefusal {
     #[error("the signing root CA has changed: try again")]
     Signer,
     #[error(
-        "only the external CA has the root CA key: specify an external CA, or replace the root CA with: coffer swarm ca --rotate"
+        "only the external CA has the root CA key: specify an external CA, or replace the root CA with: coffer cluster ca --rotate"
     )]
     NoKey,
 }

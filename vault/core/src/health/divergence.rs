@@ -23,7 +23,7 @@ pub(super) fn conflict(facts: &Facts, all: &mut Vec<Warning>) {
         true,
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
-            "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer swarm init --force-new-cluster",
+            "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer cluster init --force-new-cluster",
             repair(name)
         ),
         Topic::on("log-conflict", name),

@@ -22,13 +22,13 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
         Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
             true,
             format!("there are two clusters with this ID: a manager at {addr} continued without this one"),
-            "keep one cluster; on each manager of the other, run coffer swarm leave --force, then join again",
+            "keep one cluster; on each manager of the other, run coffer cluster leave --force, then join again",
             Topic::of("two-clusters"),
         )),
         Some(Exclusion::Superseded(addr)) => all.push(warning(
             true,
             format!("the other managers continued without this one: {addr} now belongs to a newer cluster"),
-            "run coffer swarm leave --force on this node, then rejoin with the command that coffer swarm join-token manager prints on the new cluster",
+            "run coffer cluster leave --force on this node, then rejoin with the command that coffer cluster join-token manager prints on the new cluster",
             Topic::on("manager-superseded", &facts.hostname),
         )),
         None if facts.has_leader && facts.has_failed_read => all.push(warning(
@@ -42,7 +42,7 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("this manager has to rejoin: its disk is an old copy, with a key that the manager at {addr} no longer accepts"),
             format!(
-                "on a working manager, run coffer node demote {0} and coffer node rm {0}; then run coffer swarm leave --force on this node, and join again",
+                "on a working manager, run coffer node demote {0} and coffer node rm {0}; then run coffer cluster leave --force on this node, and join again",
                 facts.hostname
             ),
             Topic::on("manager-outdated", &facts.hostname),
@@ -50,7 +50,7 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
         Some(Exclusion::Removed(addr)) => all.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
-            "confirm this with coffer node ls on a working manager; then run coffer swarm leave --force on this node, and join again",
+            "confirm this with coffer node ls on a working manager; then run coffer cluster leave --force on this node, and join again",
             Topic::on("manager-removed", &facts.hostname),
         )),
         None => all.push(warning(
@@ -60,7 +60,7 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
                 missing(&facts.missing)
             ),
             format!(
-                "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer swarm init --force-new-cluster",
+                "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer cluster init --force-new-cluster",
                 unlock_hint(facts, "each manager that restarted")
             ),
             Topic::on("no-leader", &facts.hostname),
@@ -119,7 +119,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "two managers are no safer than one: if either is lost, the cluster cannot accept changes",
-            "add a third manager: coffer swarm join-token manager",
+            "add a third manager: coffer cluster join-token manager",
             Topic::of("two-managers"),
         ));
     }
@@ -171,7 +171,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
 /// because a locked manager appears to be down.
 fn unlock_hint(facts: &Facts, managers: &str) -> String {
     if facts.has_autolock {
-        format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")
+        format!("{managers} may be locked: run coffer cluster unlock there. Otherwise ")
     } else {
         String::new()
     }
@@ -182,7 +182,7 @@ pub(super) fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "a new unlock key is pending: the command that created it did not finish",
-            "run coffer swarm unlock-key, which shows the key and activates it, and store the key",
+            "run coffer cluster unlock-key, which shows the key and activates it, and store the key",
             Topic::of("unlock-key-pending"),
         ));
     }

@@ -344,7 +344,7 @@ fn hint_suggests_unlocking_first_when_autolock_is_on() {
         let usual = warnings(&facts).remove(0).hint;
         assert!(!usual.contains("unlock"), "{usual}");
         let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).hint;
-        let first = format!("{who} may be locked: run coffer swarm unlock there");
+        let first = format!("{who} may be locked: run coffer cluster unlock there");
         assert_eq!(hint, format!("{first}. Otherwise {usual}"));
     }
 }

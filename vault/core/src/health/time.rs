@@ -23,12 +23,12 @@ pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
         let (direction, hint) = if is_ahead {
             (
                 "ahead of",
-                "if the clocks are wrong, correct them. If they are right, run as root on a manager: coffer swarm time --set-back",
+                "if the clocks are wrong, correct them. If they are right, run as root on a manager: coffer cluster time --set-back",
             )
         } else {
             (
                 "behind",
-                "it follows once a majority of the managers' clocks has reached that time; check them with: coffer swarm time",
+                "it follows once a majority of the managers' clocks has reached that time; check them with: coffer cluster time",
             )
         };
         all.push(warning(
@@ -41,11 +41,11 @@ pub(super) fn warn(facts: &TimeFacts, all: &mut Vec<Warning>) {
     if let Some(hold) = facts.hold {
         let since = hold.since.to_second();
         let hint = if is_ahead {
-            "the hold lasts while the cluster's time is ahead; see: coffer swarm time".to_owned()
+            "the hold lasts while the cluster's time is ahead; see: coffer cluster time".to_owned()
         } else {
             let left = approximate(hold.left_ns / 1_000_000_000);
             format!(
-                "the hold ends in {left}. If the date {:.10} is right, you can end it now, as root on a manager: coffer swarm time --end-hold",
+                "the hold ends in {left}. If the date {:.10} is right, you can end it now, as root on a manager: coffer cluster time --end-hold",
                 facts.now.to_second()
             )
         };

@@ -34,7 +34,7 @@ pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
         all.push(warning(
             true,
             format!("the unlock command has not unlocked this manager: {failure}"),
-            "if the cause cannot be fixed, enter the key: coffer swarm unlock",
+            "if the cause cannot be fixed, enter the key: coffer cluster unlock",
             Topic::of("unlock-failed"),
         ));
     }
@@ -64,7 +64,7 @@ pub(super) fn missing_commands(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("manager {name} has no unlock command, so it would stay locked after a restart"),
-            format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and enter the key once: coffer swarm unlock"),
+            format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and enter the key once: coffer cluster unlock"),
             Topic::on("no-unlock-command", name),
         ));
     }

@@ -39,12 +39,12 @@ pub fn unready(standing: ProbeState) -> Vec<String> {
     match standing {
         ProbeState::NoCluster => {
             reasons.push(
-                "this node is not in a cluster: run coffer swarm init or coffer swarm join"
+                "this node is not in a cluster: run coffer cluster init or coffer cluster join"
                     .to_owned(),
             );
         }
         ProbeState::Locked => {
-            reasons.push("this manager is locked: coffer swarm unlock".to_owned());
+            reasons.push("this manager is locked: coffer cluster unlock".to_owned());
         }
         ProbeState::Manager(ServingStatus { has_leader: false, .. }) => {
             reasons.push("no leader is known".to_owned());

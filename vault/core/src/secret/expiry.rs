@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::Versioned;
 use super::fields::Form;
-use crate::time::{Timestamp, lifetime, parse_lifetime};
+use crate::time::{Timestamp, format_duration, parse_duration_secs};
 
 /// How early a warning starts by default. Two weeks leave time to get a key from a vendor.
 const WARN_SECS_DEFAULT: u32 = 14 * 86_400;
@@ -82,11 +82,11 @@ impl fmt::Display for ExpiryChange {
         });
         let age = self.max_age_secs.map(|secs| match secs {
             0 => "no maximum age".to_owned(),
-            _ => format!("maximum age {}", lifetime(secs.into())),
+            _ => format!("maximum age {}", format_duration(secs.into())),
         });
         let warning = self.warn_secs.map(|secs| match secs {
             0 => "default expiry warning".to_owned(),
-            _ => format!("warn {} before expiry", lifetime(secs.into())),
+            _ => format!("warn {} before expiry", format_duration(secs.into())),
         });
         out.write_str(&[date, age, warning].into_iter().flatten().collect::<Vec<_>>().join(", "))
     }
@@ -109,7 +109,7 @@ pub enum ExpiryTime {
 impl ExpiryTime {
     /// Parses `90d`, `2030-01-31` or `2030-01-31T12:00:00Z`.
     pub fn parse(text: &str) -> Option<Self> {
-        match parse_lifetime(text) {
+        match parse_duration_secs(text) {
             Some(secs) => secs.try_into().ok().map(Self::In),
             None => Timestamp::parse(text).filter(|at| at.nanos() > 0).map(Self::At),
         }

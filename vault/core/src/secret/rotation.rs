@@ -12,7 +12,7 @@ use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 use crate::name::ServiceName;
 use crate::state::command::NewVersion;
-use crate::time::{Timestamp, lifetime};
+use crate::time::{Timestamp, format_duration};
 
 /// The fields that a round replaces in a JSON object.
 pub const USERNAME_FIELD: &str = "username";
@@ -173,7 +173,7 @@ impl Schedule {
 
 impl fmt::Display for Schedule {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "every {}", lifetime(self.every_secs))?;
+        write!(out, "every {}", format_duration(self.every_secs))?;
         self.job.iter().try_for_each(|job| write!(out, ", job {job}"))?;
         self.users.iter().try_for_each(|users| write!(out, ", users {users}"))
     }

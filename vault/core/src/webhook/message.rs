@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::access::RequestedGrant;
 use crate::id::{ClusterId, ObjectId};
-use crate::time::{Timestamp, lifetime};
+use crate::time::{Timestamp, format_duration};
 
 /// The maximum length of a message's text before it is escaped. Chat services reject long messages.
 const TEXT_BYTES_MAX: usize = 2_000;
@@ -46,7 +46,7 @@ impl Message {
         wanted: &RequestedGrant,
     ) -> Self {
         let RequestedGrant { subject, role, names, duration_secs, reason } = wanted;
-        let (duration, reason) = (lifetime(*duration_secs), reason.as_str());
+        let (duration, reason) = (format_duration(*duration_secs), reason.as_str());
         let text = format!(
             "{subject} requests the {role} role over '{names}' for {duration}\nReason: {reason}\nTo approve it: coffer access approve {id}"
         );

@@ -9,7 +9,7 @@ use super::limits::{
 use super::request::{CertificateRequest, Holder, SERVICE, Variables};
 use crate::access::{AccessRefusal, Network, RefusalKind};
 use crate::name::{SecretName, ServiceName};
-use crate::time::lifetime;
+use crate::time::format_duration;
 
 pub const DEFAULT_PROFILE: &str = "default";
 /// The entry in `ip` that allows the address of a task's node.
@@ -283,8 +283,8 @@ impl Profile {
             None => Ok(default.min(max)),
             Some(secs) if (TTL_MIN_SECS..=max).contains(&secs) => Ok(secs),
             Some(secs) => Err(self.refuse(
-                &format!("a lifetime of {}", lifetime(secs)),
-                &format!("{} to {}", lifetime(TTL_MIN_SECS), lifetime(max)),
+                &format!("a lifetime of {}", format_duration(secs)),
+                &format!("{} to {}", format_duration(TTL_MIN_SECS), format_duration(max)),
             )),
         }
     }

@@ -147,7 +147,7 @@ impl OpenConnections {
             for node in found {
                 tracing::error!(
                     node,
-                    "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer swarm ca --rotate --compromised"
+                    "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
                 );
                 manager.meters().forged.count(node);
             }

@@ -22,11 +22,11 @@ pub enum ForceError {
     #[error("{}", CallError::Locked)]
     Locked,
     #[error(
-        "a new cluster has already been forced without this manager, and {host} at {addr} belongs to it. Forcing again would create a second cluster with the same ID. On this node, run coffer swarm leave --force, then join that cluster. To keep this manager's state instead, stop cofferd on {host} first"
+        "a new cluster has already been forced without this manager, and {host} at {addr} belongs to it. Forcing again would create a second cluster with the same ID. On this node, run coffer cluster leave --force, then join that cluster. To keep this manager's state instead, stop cofferd on {host} first"
     )]
     LeftBehind { host: String, addr: String },
     #[error(
-        "this manager was removed from the cluster, according to {host} at {addr}. Forcing would create a second cluster with the same ID. On this node, run coffer swarm leave --force, then join again. To keep this manager's state instead, stop cofferd on the other managers first"
+        "this manager was removed from the cluster, according to {host} at {addr}. Forcing would create a second cluster with the same ID. On this node, run coffer cluster leave --force, then join again. To keep this manager's state instead, stop cofferd on the other managers first"
     )]
     Removed { host: String, addr: String },
     #[error(

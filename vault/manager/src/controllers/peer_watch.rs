@@ -130,7 +130,7 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
 fn no_answer(is_voter: bool) -> String {
     let mut text = "no other manager is reachable. Start them. If their addresses have changed, restart this manager with --manager-addr IP:PORT, using one of the new addresses".to_owned();
     if !is_voter {
-        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run 'coffer swarm leave --force' here and join again");
+        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run 'coffer cluster leave --force' here and join again");
     }
     text
 }

@@ -51,7 +51,7 @@ pub enum AdmitError {
     #[error("this node renewed its certificate too often: try again in ten minutes")]
     TooOften,
     #[error(
-        "this is a manager token, but a Docker Engine can only join as a worker. Get the worker token with: coffer swarm join-token worker"
+        "this is a manager token, but a Docker Engine can only join as a worker. Get the worker token with: coffer cluster join-token worker"
     )]
     Engine,
     #[error(transparent)]

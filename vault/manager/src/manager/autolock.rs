@@ -32,7 +32,7 @@ pub enum LockingError {
     Off,
     #[error(
         "another command replaced or discarded this unlock key; \
-         run 'coffer swarm unlock-key' to see the current one"
+         run 'coffer cluster unlock-key' to see the current one"
     )]
     Superseded,
     #[error(

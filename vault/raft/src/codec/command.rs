@@ -22,10 +22,11 @@ use coffer_pki::client::Holder;
 use coffer_pki::rotation::Generation;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
+use coffer_service_spec::volume_report::{held_from, held_to};
 
 use super::common::{
-    class_from, class_to, held_from, held_to, role_from, sealed_from, sealed_to, state_from,
-    status_from, status_to, versions_from, versions_to,
+    class_from, class_to, role_from, sealed_from, sealed_to, state_from, status_from, status_to,
+    versions_from, versions_to,
 };
 use super::new_value::{new_object_from, new_object_to, new_version_from, new_version_to};
 use super::node::{self, needed_node, node_from, node_to};

@@ -83,23 +83,6 @@ pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, Code
     })
 }
 
-pub(super) fn held_to(held: &[HeldVersion]) -> Vec<stored::Held> {
-    let one = |held: &HeldVersion| stored::Held {
-        object: held.object.to_string(),
-        version: held.version,
-        is_standby: held.is_standby,
-    };
-    held.iter().map(one).collect()
-}
-
-pub(super) fn held_from(held: Vec<stored::Held>) -> Result<Vec<HeldVersion>, CodecError> {
-    let one = |held: stored::Held| {
-        let stored::Held { object, version, is_standby } = held;
-        Ok(HeldVersion { object: ObjectId::parse(&object)?, version, is_standby })
-    };
-    held.into_iter().map(one).collect()
-}
-
 pub(super) fn pin_from(bytes: &[u8]) -> Result<KeyPin, CodecError> {
     let digest: [u8; KEY_DIGEST_BYTES] =
         bytes.try_into().map_err(|_| CodecError::Range { field: "pin" })?;

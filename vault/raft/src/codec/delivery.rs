@@ -11,13 +11,11 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored::canary_outcome::Result as StoredResult;
 use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};
+use coffer_service_spec::volume_report::{report_from, report_to};
 use prost::Message as _;
 
-use super::common::{class_from, class_to, held_from, held_to, versions_from, versions_to};
+use super::common::{class_from, class_to, versions_from, versions_to};
 use super::{CodecError, needed};
-
-/// Each variant is stored as its index in this list.
-const REACTIONS: [OnRotation; 3] = [OnRotation::Nothing, OnRotation::Signal, OnRotation::Restart];
 
 pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
     stored::EndCanary {
@@ -91,84 +89,10 @@ pub(super) fn rolled_back_from(all: stored::RolledBack) -> Result<Vec<RolledBack
     all.steps.into_iter().map(step).collect()
 }
 
-/// Encodes a volume report that a worker sends to the leader.
-pub fn encode_volume_report(report: &VolumeReport) -> Vec<u8> {
-    report_to(report).encode_to_vec()
-}
-
-/// Decodes a volume report received from a worker.
-pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, CodecError> {
-    report_from(bound::decode_stored(bytes)?)
-}
-
 pub(super) fn volumes_to(node: NodeId, report: &VolumeReport) -> stored::NodeVolumes {
     stored::NodeVolumes { node: node.to_string(), report: Some(report_to(report)) }
 }
 
 pub(super) fn volumes_from(one: stored::NodeVolumes) -> Result<(NodeId, VolumeReport), CodecError> {
     Ok((NodeId::parse(&one.node)?, report_from(needed("report", one.report)?)?))
-}
-
-fn report_to(report: &VolumeReport) -> stored::VolumeReport {
-    let consumer = |one: &Consumer| stored::Consumer {
-        is_unit: one.kind == HolderKind::Unit,
-        name: one.name.clone(),
-        held: held_to(&one.held),
-        on_rotation: (0..)
-            .zip(REACTIONS)
-            .find(|(_, it)| *it == one.on_rotation)
-            .map_or(0, |it| it.0),
-    };
-    let volume = |one: &VolumeUse| stored::VolumeUse {
-        volume: one.volume.clone(),
-        shown: held_to(&one.shown),
-        consumers: one.consumers.iter().map(consumer).collect(),
-        restart: match &one.restart {
-            Restart::Idle => None,
-            Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
-            Restart::Granted => Some(StoredRestart::Granted(stored::Blank {})),
-            Restart::Failed(reason) => Some(StoredRestart::Failed(reason.clone())),
-        },
-    };
-    stored::VolumeReport {
-        serves_docker: report.serves_docker,
-        tasks_unaudited: report.tasks_unaudited,
-        volumes_unaudited: report.volumes_unaudited,
-        blind_spot: report.blind_spot.clone(),
-        volumes: report.volumes.iter().map(volume).collect(),
-    }
-}
-
-fn report_from(report: stored::VolumeReport) -> Result<VolumeReport, CodecError> {
-    Ok(VolumeReport {
-        serves_docker: report.serves_docker,
-        tasks_unaudited: report.tasks_unaudited,
-        volumes_unaudited: report.volumes_unaudited,
-        blind_spot: report.blind_spot,
-        volumes: report.volumes.into_iter().map(use_from).collect::<Result<_, _>>()?,
-    })
-}
-
-fn use_from(one: stored::VolumeUse) -> Result<VolumeUse, CodecError> {
-    Ok(VolumeUse {
-        volume: one.volume,
-        shown: held_from(one.shown)?,
-        consumers: one.consumers.into_iter().map(consumer_from).collect::<Result<_, _>>()?,
-        restart: match one.restart {
-            None => Restart::Idle,
-            Some(StoredRestart::Wanted(_)) => Restart::Wanted,
-            Some(StoredRestart::Granted(_)) => Restart::Granted,
-            Some(StoredRestart::Failed(reason)) => Restart::Failed(reason),
-        },
-    })
-}
-
-fn consumer_from(one: stored::Consumer) -> Result<Consumer, CodecError> {
-    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == one.on_rotation);
-    Ok(Consumer {
-        kind: if one.is_unit { HolderKind::Unit } else { HolderKind::Container },
-        name: one.name,
-        held: held_from(one.held)?,
-        on_rotation: on_rotation.ok_or(CodecError::Range { field: "on_rotation" })?.1,
-    })
 }

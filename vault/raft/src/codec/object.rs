@@ -21,10 +21,11 @@ use coffer_pki::issued::Record as IssuedRecord;
 use coffer_proto::stored::snapshot_record::Record;
 use coffer_proto::{bound, stored};
 use coffer_service_spec::message::{port_from_message, port_message};
+use coffer_service_spec::volume_report::{held_from, held_to};
 
 use super::common::{
-    class_from, class_to, driver_from, driver_to, held_from, held_to, meta_from, meta_to,
-    sealed_from, sealed_to, state_from, status_from, status_to,
+    class_from, class_to, driver_from, driver_to, meta_from, meta_to, sealed_from, sealed_to,
+    state_from, status_from, status_to,
 };
 use super::new_value::form_from;
 use super::node::{node_from, node_to};

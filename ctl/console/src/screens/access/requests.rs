@@ -47,7 +47,7 @@ impl RequestRow {
         };
         Self {
             binding: message.binding.take().unwrap_or_default(),
-            duration: coffer_core::time::lifetime(message.duration_secs),
+            duration: coffer_core::time::format_duration(message.duration_secs),
             expiry: Moment::new(now, message.until),
             status: tone.badge(&message.status),
             is_open: message.status == "open",

@@ -1,6 +1,6 @@
 //! The filters of `coffer audit` and the position of a page, as they appear in a URL.
 
-use coffer_core::time::{Timestamp, parse_lifetime};
+use coffer_core::time::{Timestamp, parse_duration_secs};
 use coffer_proto::v1;
 use serde::Deserialize;
 
@@ -101,7 +101,7 @@ fn parse_time(text: &str, now: i64) -> Result<Option<i64>, ConsoleError> {
     }
     let ago = |secs| now.checked_sub(i64::try_from(secs).ok()?.checked_mul(NS_PER_SEC)?);
     let exact = || i64::try_from(Timestamp::parse(&text)?.nanos()).ok();
-    parse_lifetime(&text).and_then(ago).or_else(exact).map(Some).ok_or_else(|| {
+    parse_duration_secs(&text).and_then(ago).or_else(exact).map(Some).ok_or_else(|| {
         ConsoleError::invalid("Enter a time such as 30m, 7d, 2026-01-02 or 2026-01-02T15:04:05Z.")
     })
 }

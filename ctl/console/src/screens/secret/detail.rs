@@ -7,7 +7,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use axum::extract::State;
 use axum::response::Response;
-use coffer_core::time::lifetime;
+use coffer_core::time::format_duration;
 use coffer_proto::v1;
 use futures_util::StreamExt as _;
 use futures_util::future::join;
@@ -144,7 +144,7 @@ impl Facts<'_> {
     /// Returns the details that need no markup, leaving out those that are not set.
     fn settings(&self) -> Vec<(&'static str, String)> {
         let (spec, current) = (self.value.spec(), find_version(self.value, self.value.current));
-        let period = |secs: u32| (secs > 0).then(|| lifetime(secs.into()));
+        let period = |secs: u32| (secs > 0).then(|| format_duration(secs.into()));
         let settings = [
             ("Maximum age", period(self.expiry.max_age_secs)),
             ("Format", current.filter(|one| one.is_object).map(|_| "JSON fields".to_owned())),

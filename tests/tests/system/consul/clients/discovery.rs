@@ -30,7 +30,7 @@ impl Clients {
     fn start(shell: &Shell) -> Self {
         let [traefik, traefik_api, prometheus] = [(); 3].map(|()| own_address());
         let (server, scratch) = (consul_api::addr(shell.node), shell.node.scratch());
-        scratch.file("api.pem", as_root(shell.node, "swarm api --ca").as_bytes());
+        scratch.file("api.pem", as_root(shell.node, "cluster api --ca").as_bytes());
         let endpoint = json!({"address": server, "scheme": "https", "tls": {"ca": "api.pem"}});
         let provider = json!({"watch": true, "exposedByDefault": false, "endpoint": endpoint});
         let config = json!({
@@ -142,7 +142,7 @@ fn traefik_and_prometheus_follow_a_changing_service() {
     let node = &nodes[1];
     let path = programs::install(node.scratch(), &["traefik", "prometheus"]);
     let daemons = cluster::form(&nodes);
-    node.coffer(&["swarm", "update", "--consul-addr", "8500"]).succeeded();
+    node.coffer(&["cluster", "update", "--consul-addr", "8500"]).succeeded();
     let shell = Shell { node, path, token: consul_api::token(node, "proxy", "auditor", "web") };
     let clients = Clients::start(&shell);
     create_service(node);

@@ -83,7 +83,7 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
     // Use long-lived certificates, so that none needs renewal during the test.
-    coffer(honest, "swarm ca --rotate -q --cert-expiry 26280h").assert_ok();
+    coffer(honest, "cluster ca --rotate -q --cert-expiry 26280h").assert_ok();
     coffer(honest, &follow).assert_ok();
     (0..3).for_each(|number| create(honest, &format!("first-{number}")));
     for day in [75, 200, 375] {
@@ -106,7 +106,7 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     coffer(honest, &follow).assert_ok();
 
     copy(&taken.state_dir().join("cluster/audit"), &older);
-    coffer(taken, "swarm join-token -q manager").assert_ok();
+    coffer(taken, "cluster join-token -q manager").assert_ok();
     coffer(taken, "secret rm day-75").assert_ok();
     let wire = Wire::of(taken);
     (0..500).for_each(|_| drop(wire.call("/coffer.v1.Secrets/Remove", field(1, b"missing"))));
@@ -168,7 +168,7 @@ fn unwritable_audit_sink_is_reported_and_catches_up() {
     let node = Node::for_test();
     let file = node.scratch().path("later/audit.jsonl");
     let one = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
-    coffer(&node, "swarm init").assert_ok();
+    coffer(&node, "cluster init").assert_ok();
     let secret = node.secret("db", b"value");
     wait_for_warning(SINK, &[&one]);
     fs::create_dir(file.parent().unwrap()).unwrap();

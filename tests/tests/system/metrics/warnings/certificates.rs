@@ -48,7 +48,7 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     const EXPIRING: &str = "the signing CA for workloads";
     let [node] = faketime::nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
-    run(&node, "swarm init");
+    run(&node, "cluster init");
     let issue = format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
     run(&node, &issue);
     run(&node, "service create --name api --cert tls -- sleep 1000");
@@ -92,7 +92,7 @@ fn expired_certificate_on_a_cut_off_worker_is_reported() {
     const ON_MANAGER: &str = "may still be running with an expired certificate";
     let nodes = faketime::nodes::<2>();
     let [manager, worker] = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
-    run(manager.node, "swarm init");
+    run(manager.node, "cluster init");
     let worker_id = add_worker(worker.node, manager.node);
     run(
         manager.node,

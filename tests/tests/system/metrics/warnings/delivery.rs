@@ -9,7 +9,7 @@ use super::{WatchedNode, wait_for_warning};
 fn dead_worker_and_its_secret_holders_are_reported() {
     let [manager, worker] = cluster::nodes();
     let watched = WatchedNode::start(&manager, &[]);
-    manager.coffer(&["swarm", "init"]).assert_ok();
+    manager.coffer(&["cluster", "init"]).assert_ok();
     let daemon = worker.start();
     cluster::add_worker(&worker, &manager);
     manager.secret("pw", b"one");

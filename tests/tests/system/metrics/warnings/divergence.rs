@@ -68,7 +68,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
         for args in [
             &["secret", "ls"][..],
             &["secret", "ls", "--stale"],
-            &["swarm", "rotate-keys"],
+            &["cluster", "rotate-keys"],
             &["cert", "roots", "--crl"],
         ] {
             witness.node.coffer(args).refused_by_daemon("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
@@ -157,7 +157,7 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
     ahead.end();
     other.end();
     forced.restart(&[]);
-    forced.node.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).succeeded();
+    forced.node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).succeeded();
     forced.node.secret("replacement", b"value");
 
     // The old managers have committed other entries at the same indexes.
@@ -166,7 +166,7 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
     assert!(!ahead.reports(Warning::of("has stopped serving")));
     other.restart(&[]);
     for manager in [ahead, other] {
-        manager.node.coffer(&["swarm", "leave", "--force"]).succeeded();
+        manager.node.coffer(&["cluster", "leave", "--force"]).succeeded();
         join(manager.node, forced.node, &token(forced.node, "manager")).assert_ok();
     }
     for manager in &all {
@@ -202,7 +202,7 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     let copy = restored.node.copy_disk();
     restored.restart(&[]);
     wait_for_write(restored.node);
-    nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    nodes[0].coffer(&["cluster", "ca", "--rotate"]).succeeded();
     restored.kill();
     restored.node.restore_disk(&copy);
     restored.restart(&[]);
@@ -213,7 +213,7 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     nodes[0].coffer(&["node", "demote", &restored_id]).succeeded();
     wait_until("the node is down", || listed(&nodes[0], &restored_id) == "Down");
     nodes[0].coffer(&["node", "rm", &restored_id]).succeeded();
-    restored.node.coffer(&["swarm", "leave", "--force"]).succeeded();
+    restored.node.coffer(&["cluster", "leave", "--force"]).succeeded();
     let token = token(&nodes[0], "manager");
     join(restored.node, &nodes[0], &token).assert_ok();
     assert_eq!(voters(&nodes[0]), 3);

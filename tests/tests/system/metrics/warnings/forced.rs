@@ -14,7 +14,7 @@ fn managers_left_behind_warn_and_refuse_forced_recovery() {
     let all = form(&nodes, &[]);
     let leads = leader(&nodes.each_ref());
     let (forced, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
-    let force = ["swarm", "init", "--force-new-cluster"];
+    let force = ["cluster", "init", "--force-new-cluster"];
 
     // The command is rejected while the others have a leader.
     for args in [&force[..], &[&force[..], &["--yes"]].concat()] {
@@ -34,7 +34,7 @@ fn managers_left_behind_warn_and_refuse_forced_recovery() {
     let refused = |run: Run| {
         let text = "a new cluster has already been forced without this manager";
         assert!(run.code == Some(1) && run.stderr.contains(text), "{run:?}");
-        assert!(run.stderr.contains("coffer swarm leave --force"), "{run:?}");
+        assert!(run.stderr.contains("coffer cluster leave --force"), "{run:?}");
     };
     refused(behind.coffer(&force));
     refused(behind.coffer(&[&force[..], &["--yes"]].concat()));
@@ -59,7 +59,7 @@ fn managers_left_behind_warn_and_refuse_forced_recovery() {
     forced.restart(&[]);
 
     // Apply the suggested fix.
-    behind.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    behind.coffer(&["cluster", "leave", "--force"]).assert_ok();
     join(behind, forced.node, &token(forced.node, "manager")).assert_ok();
     wait_until_cleared("the other managers continued without this one", &[forced, left[1]]);
     wait_until_cleared("changes fail", &[forced, left[1]]);

@@ -21,7 +21,7 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
     let all = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
     let authority = Authority::start();
     let external_ca = format!("{},cacert={}", authority.spec("sign"), authority.root().display());
-    nodes[0].coffer(&["swarm", "init", "--external-ca", &external_ca]).succeeded();
+    nodes[0].coffer(&["cluster", "init", "--external-ca", &external_ca]).succeeded();
     join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).assert_ok();
     let watched = all.each_ref();
     wait_for_warning("two managers are no safer than one", &watched);
@@ -39,7 +39,7 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
 fn single_manager_warns_about_memory_and_key_rotation() {
     let [node] = nodes::<1>();
     let one = WatchedNode::start(&node, &["--memory-budget", "100000"]);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
 
     node.secret("large", &[b'v'; 90_000]);
     wait_for_warning("secrets, configs and services use {}% of the memory budget", &[&one]);
@@ -53,7 +53,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
     let in_the_way = node.state_dir().join("cluster/keyring.new");
     fs::create_dir(&in_the_way).unwrap();
     node.secret("small", b"value");
-    node.coffer(&["swarm", "rotate-keys", "--detach"]).assert_ok();
+    node.coffer(&["cluster", "rotate-keys", "--detach"]).assert_ok();
     wait_for_warning("values are being re-encrypted under a new data key", &[&one]);
     fs::remove_dir(&in_the_way).unwrap();
     wait_until_cleared("values are being re-encrypted under a new data key", &[&one]);
@@ -64,14 +64,14 @@ fn single_manager_warns_about_memory_and_key_rotation() {
 fn single_manager_warns_about_backups_and_root_expiry() {
     let [node] = faketime::nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     faketime::step(&node, DAY + 60);
     wait_for_warning("no backups are scheduled", &[&one]);
     let dir = node.scratch().path("backups");
     fs::create_dir(&dir).unwrap();
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
     let recipient = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
-    let schedule = ["swarm", "update", "--backup-every", "2s", "--backup-recipient", recipient];
+    let schedule = ["cluster", "update", "--backup-every", "2s", "--backup-recipient", recipient];
     node.coffer(&[&schedule[..], &["--backup-dir", dir.to_str().unwrap()]].concat()).assert_ok();
     wait_for_warning("the last backup failed on {host}", &[&one]);
     wait_until_cleared("no backups are scheduled", &[&one]);
@@ -104,7 +104,7 @@ fn install_root_expiring_in(node: &Node, days: u64) {
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
     fs::write(&secret, pem).unwrap();
     let [certificate, secret] = [&certificate, &secret].map(|path| path.to_str().unwrap());
-    let brought = ["swarm", "ca", "--rotate", "--ca-cert", certificate, "--ca-key", secret];
+    let brought = ["cluster", "ca", "--rotate", "--ca-cert", certificate, "--ca-key", secret];
     let run = node.coffer(&brought);
     assert_eq!(run.code, Some(0), "{run:?}");
 }
@@ -113,7 +113,7 @@ fn install_root_expiring_in(node: &Node, days: u64) {
 fn crash_looping_and_locked_managers_raise_alerts() {
     let [node] = nodes::<1>();
     let one = WatchedNode::start(&node, &[]);
-    node.coffer(&["swarm", "init"]).assert_ok();
+    node.coffer(&["cluster", "init"]).assert_ok();
     for _ in 0..6 {
         assert_eq!(one.relevant_alerts(), Vec::<String>::new());
         one.kill();
@@ -121,7 +121,7 @@ fn crash_looping_and_locked_managers_raise_alerts() {
     }
     wait_until("the election alert fires", || one.alerts().contains(&"CofferElections".to_owned()));
     // Check only the exit code, because the daemon's notes go to stderr.
-    assert_eq!(node.coffer(&["swarm", "update", "--autolock=true"]).code, Some(0));
+    assert_eq!(node.coffer(&["cluster", "update", "--autolock=true"]).code, Some(0));
     one.end();
     one.restart(&[]);
     assert!(one.alerts().contains(&"CofferLocked".to_owned()));

@@ -32,7 +32,7 @@ fn days_ahead(date: Timestamp) -> i64 {
 
 /// Returns how many days the cluster's time is ahead of the real time, if the manager can tell.
 fn cluster_days_ahead(node: &Node) -> Option<i64> {
-    let output = node.coffer(&["swarm", "time", "--format", "json"]).stdout;
+    let output = node.coffer(&["cluster", "time", "--format", "json"]).stdout;
     let time: Value = serde_json::from_str(&output).ok()?;
     Timestamp::parse(time["ClusterTime"].as_str()?).map(days_ahead)
 }
@@ -48,7 +48,7 @@ fn create_perishables(node: &Node) {
     node.secret("removed", b"value");
     run(node, "secret rm removed");
     run(node, "secret create db --generate --rotate-every 30d");
-    run(node, "swarm join-token create --role worker --ttl 2160h");
+    run(node, "cluster join-token create --role worker --ttl 2160h");
     run(node, "access token create app -q --role reader --names db --addr 127.0.0.1:1");
 }
 
@@ -63,7 +63,7 @@ fn assert_nothing_deleted(node: &Node) {
 #[track_caller]
 fn assert_nothing_expired(node: &Node) {
     assert!(!run(node, "access token ls").contains("expired"));
-    assert!(run(node, "swarm join-token ls").contains("good"));
+    assert!(run(node, "cluster join-token ls").contains("good"));
 }
 
 fn wait_until_healthy(node: &Node) {
@@ -150,7 +150,7 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
 
     nodes.iter().for_each(|node| faketime::step(node, JUMP));
     wait_for_warning(HOLD, &watched);
-    assert!(run(node, "swarm join-token ls").contains("expired"));
+    assert!(run(node, "cluster join-token ls").contains("expired"));
     wait_until("the task has a future certificate", || task_has_valid_certificate() == Some(false));
     wait_until("the manager has renewed", || {
         fs::read_to_string(nodes[1].scratch().path("cofferd.err"))
@@ -161,20 +161,20 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
         worker.daemon.borrow().as_ref().unwrap().log().contains("has a new certificate")
     });
     wait_for_write(node);
-    run(node, "swarm join-token create --role manager --ttl 1h");
+    run(node, "cluster join-token create --role manager --ttl 1h");
     nodes[..3].iter().for_each(assert_nothing_deleted);
 
     nodes.iter().for_each(|node| faketime::step(node, 0));
     wait_for_warning(AHEAD, &watched);
     wait_until("the task has a valid certificate", || task_has_valid_certificate() == Some(true));
-    assert!(node.coffer(&["swarm", "time", "--end-hold"]).stderr.contains("the hold cannot end"));
+    assert!(node.coffer(&["cluster", "time", "--end-hold"]).stderr.contains("the hold cannot end"));
     let follower = &nodes[(leader(&[&nodes[0], &nodes[1], &nodes[2]]) + 1) % 3];
-    let unconfirmed = follower.coffer(&["swarm", "time", "--set-back"]);
+    let unconfirmed = follower.coffer(&["cluster", "time", "--set-back"]);
     assert!(
         unconfirmed.code == Some(1) && unconfirmed.stdout.contains("of app"),
         "{unconfirmed:?}"
     );
-    run(follower, "swarm time --set-back --yes");
+    run(follower, "cluster time --set-back --yes");
     wait_until_cleared(HOLD, &watched);
     for node in &nodes[..3] {
         wait_until_healthy(node);
@@ -207,7 +207,7 @@ fn wrong_time_in_a_backup_can_be_set_back() {
     let key = new.scratch().file("key", IDENTITY.as_bytes());
     run(new, &format!("backup restore -i {} {}", key.display(), backup.display()));
     wait_for_warning(AHEAD, &[&restored]);
-    run(new, "swarm time --set-back --yes");
+    run(new, "cluster time --set-back --yes");
     restored.kill();
     restored.restart(&[]);
     assert_eq!(cluster_days_ahead(new), Some(0));
@@ -220,17 +220,17 @@ fn wrong_time_in_a_backup_can_be_set_back() {
 fn outage_deletes_nothing_until_the_hold_ends() {
     let [node] = &faketime::nodes::<1>();
     let manager = WatchedNode::start(node, &[]);
-    run(node, "swarm init");
+    run(node, "cluster init");
     create_perishables(node);
     for _ in 0..2 {
         manager.kill();
         faketime::step(node, JUMP);
         manager.restart(&[]);
-        assert!(run(node, "swarm join-token ls").contains("expired"));
+        assert!(run(node, "cluster join-token ls").contains("expired"));
         wait_for_warning(HOLD, &[&manager]);
         assert_nothing_deleted(node);
     }
-    run(node, "swarm time --end-hold");
+    run(node, "cluster time --end-hold");
     wait_until_cleared(HOLD, &[&manager]);
     wait_until("the trash is purged", || !run(node, "secret ls --deleted").contains("removed"));
     wait_until("a round has run", || run(node, "secret versions db").lines().count() > 2);

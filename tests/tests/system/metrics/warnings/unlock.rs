@@ -18,21 +18,21 @@ fn managers_that_would_stay_locked_are_reported_everywhere() {
     let both = [&first, &second];
     join_all(&nodes);
     assert!(!first.reports(Warning::of(missing)), "autolock is off");
-    first.node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
-    let key = first.node.coffer(&["swarm", "unlock-key", "-q"]).word();
+    first.node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+    let key = first.node.coffer(&["cluster", "unlock-key", "-q"]).word();
     wait_for_warning(missing, &both);
 
     second.kill();
     second.restart(&["--unlock-command", set_command(second.node, WORKS).to_str().unwrap()]);
     let locked = Warning::of("has not unlocked this manager");
     wait_until(locked.text, || second.reports(locked) && second.doctor_reports(locked));
-    second.node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    second.node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until_cleared(missing, &both);
     wait_until_cleared(failing, &both);
 
     set_command(first.node, FAILS);
     wait_for_warning(failing, &both);
-    let rotated = second.node.coffer(&["swarm", "unlock-key", "--rotate"]);
+    let rotated = second.node.coffer(&["cluster", "unlock-key", "--rotate"]);
     assert!(rotated.code == Some(0) && rotated.stderr.contains("would stay locked"), "{rotated:?}");
     set_command(first.node, WORKS);
     wait_until_cleared(failing, &both);

@@ -12,7 +12,7 @@ use super::devices::Device;
 use super::{create_locked_cluster, wait_for_copy, wait_for_secret, wait_for_status};
 use crate::lock::run_unread;
 
-const ROTATE: [&str; 3] = ["swarm", "unlock-key", "--rotate"];
+const ROTATE: [&str; 3] = ["cluster", "unlock-key", "--rotate"];
 
 /// Three autolocked managers that share a power supply.
 struct Rack<'a> {

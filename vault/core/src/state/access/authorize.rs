@@ -217,7 +217,7 @@ impl State {
                 | KeysAction::ActivateUnlockKey(_),
             ) => Some("change autolock and the unlock key"),
             Action::Cluster(ClusterAction::Configure(_)) => {
-                Some("change the settings of the swarm")
+                Some("change the settings of the cluster")
             }
             Action::Cluster(ClusterAction::Root(_)) => {
                 Some("change the cluster's root certificate or its signer")

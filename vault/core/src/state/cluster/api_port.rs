@@ -34,7 +34,7 @@ impl State {
             return Ok(());
         }
         let text = format!(
-            "secret '{}' is in use by the API port. First run: coffer swarm update --api-cert none",
+            "secret '{}' is in use by the API port. First run: coffer cluster update --api-cert none",
             secret.name
         );
         Err(RefusalKind::Invalid.because(text).into())

@@ -159,7 +159,7 @@ impl State {
             }
             TimeChange::SetBack(_) => {}
             TimeChange::EndHold if self.time.is_ahead => {
-                let text = "the hold cannot end while the cluster's time is ahead of the managers' clocks. Correct the clocks or, if they are right, run: coffer swarm time --set-back";
+                let text = "the hold cannot end while the cluster's time is ahead of the managers' clocks. Correct the clocks or, if they are right, run: coffer cluster time --set-back";
                 return Err(RefusalKind::Invalid.because(text).into());
             }
             TimeChange::EndHold => {

@@ -48,7 +48,7 @@ pub struct RolledBack {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one."
+        "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one."
     )]
     ClusterExists,
     #[error("there is no cluster yet")]
@@ -130,11 +130,11 @@ pub enum Refusal {
     #[error("node {id} is not down and can't be removed")]
     NodeIsNotDown { id: NodeId },
     #[error(
-        "node {id} is a Docker Engine and can only be a worker: a manager must run cofferd and join with the token from 'coffer swarm join-token manager'"
+        "node {id} is a Docker Engine and can only be a worker: a manager must run cofferd and join with the token from 'coffer cluster join-token manager'"
     )]
     NodeIsEngine { id: NodeId },
     #[error(
-        "too many nodes: the limit for this role is {max}. Remove unused nodes with 'coffer node rm'. If you do not recognize them, rotate the token first: coffer swarm join-token --rotate worker"
+        "too many nodes: the limit for this role is {max}. Remove unused nodes with 'coffer node rm'. If you do not recognize them, rotate the token first: coffer cluster join-token --rotate worker"
     )]
     TooManyNodes { max: usize },
     /// The node's role changed while its certificate was being issued. The node retries.
@@ -142,7 +142,7 @@ pub enum Refusal {
     RoleChanged { id: NodeId },
     /// A renewal with a newer key was applied first. The node retries with its current key.
     #[error(
-        "node {id} authenticated with a key that is no longer in its record. If its files were restored from an older copy, run 'coffer swarm leave --force' on it and join again (coffer node reenroll {id})"
+        "node {id} authenticated with a key that is no longer in its record. If its files were restored from an older copy, run 'coffer cluster leave --force' on it and join again (coffer node reenroll {id})"
     )]
     KeyRetired { id: NodeId },
     #[error("the key in the certificate request belongs to another node")]
@@ -151,10 +151,10 @@ pub enum Refusal {
     /// same response as for an unknown token.
     #[error("join token {id} is {status}")]
     TokenInvalid { id: TokenId, status: JoinTokenStatus },
-    #[error("the swarm already has the maximum of {max} join tokens: revoke some first")]
+    #[error("the cluster already has the maximum of {max} join tokens: revoke some first")]
     TooManyTokens { max: usize },
     #[error(
-        "the manager join token is being rotated because a manager left: run \"coffer swarm join-token manager\" to get the new one"
+        "the manager join token is being rotated because a manager left: run \"coffer cluster join-token manager\" to get the new one"
     )]
     TokenChanges,
     #[error(transparent)]

@@ -18,7 +18,7 @@ use coffer_manager::node_sessions::{NewSession, NodeSessionInfo, SessionError};
 use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
 use coffer_proto::swarmkit::{self, node_spec};
-use coffer_raft::decode_volume_report;
+use coffer_service_spec::volume_report::decode_volume_report;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};

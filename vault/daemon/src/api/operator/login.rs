@@ -135,7 +135,7 @@ pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result
     }
     let port = manager.meters().clients.port().ok_or_else(|| {
         Status::failed_precondition(
-            "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer swarm update --api-addr 0.0.0.0:2376",
+            "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer cluster update --api-addr 0.0.0.0:2376",
         )
     })?;
     let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());

@@ -35,10 +35,10 @@ use crate::node::{CallError, Daemon, ForcePreview, JOIN_TIMEOUT, ProbedManager};
 
 /// The message returned instead of the manager join token to callers other than root.
 const MANAGER_WITHHELD: &str =
-    "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
+    "only root may see the managers' join token: run 'coffer cluster join-token manager' as root";
 const JOIN_CANCELED: &str =
     "the join was canceled, because this node left the cluster or was demoted";
-const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --api-addr, --autolock, --cert-expiry, --keep-deleted and --task-history-limit, and change them afterward with 'swarm update'";
+const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the cluster's settings: omit --api-addr, --autolock, --cert-expiry, --keep-deleted and --task-history-limit, and change them afterward with 'cluster update'";
 
 impl Daemon {
     /// Validates a request to enable the volume driver, before any change is made.
@@ -264,7 +264,7 @@ impl Swarm for Daemon {
             if settings.is_empty() {
                 return would_change(&manager, &context, Some("change autolock")).await;
             }
-            return would_change(&manager, &context, Some("change the settings of the swarm"))
+            return would_change(&manager, &context, Some("change the settings of the cluster"))
                 .await;
         }
         // Both changes require the same permission, so a denial cannot leave the update half
@@ -436,7 +436,7 @@ fn parse_first_settings(
 ) -> Result<SettingsChange, Status> {
     match parse_settings(settings)? {
         (_, Some(_)) => Err(Status::invalid_argument(
-            "a new swarm has no secrets: set --api-cert afterward with 'swarm update'",
+            "a new cluster has no secrets: set --api-cert afterward with 'cluster update'",
         )),
         (change, None) if change.api != ApiChange::default() && !is_owner => {
             Err(Status::permission_denied("only root may set up the API port. Retry as root"))

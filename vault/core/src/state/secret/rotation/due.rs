@@ -14,7 +14,8 @@ use crate::service::task::{Task, TaskState};
 use crate::service::{Grant, Service};
 use crate::state::State;
 use crate::state::secret::standby::Obstacle;
-use crate::time::{Timestamp, lifetime};
+use crate::time::format_duration;
+use crate::time::{Timestamp, format_duration};
 use crate::words::quoted;
 
 /// The next thing to do for a scheduled secret.
@@ -98,11 +99,8 @@ impl<'a> Round<'a> {
     fn reason_to_stop(&self) -> Option<String> {
         let (Self { state, secret, rotation, now }, schedule) = (self, &self.rotation.schedule);
         let resume = || {
-            let (secs, name) = (schedule.every_secs, quoted(&secret.name));
-            let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
-            let (size, unit) =
-                units.find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
-            format!("coffer secret update --rotate-every {}{unit} {name}", secs.div_ceil(size))
+            let interval = format_duration(schedule.every_secs);
+            format!("coffer secret update --rotate-every {interval} {}", quoted(&secret.name))
         };
         if rotation.paused_index.is_some() {
             return Some(format!(
@@ -227,7 +225,7 @@ impl<'a> Round<'a> {
         } else if failed.is_some() || progress.failed > 0 {
             format!("job {name} failed. See: coffer service ps --no-trunc {name}")
         } else if self.now >= after(self.rotation.step_at.max(job.meta.updated_at), timeout_secs) {
-            let timeout = lifetime(timeout_secs);
+            let timeout = format_duration(timeout_secs);
             format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
         } else {
             return None;

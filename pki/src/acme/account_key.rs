@@ -3,9 +3,9 @@
 use rcgen::{PublicKeyData, SignatureAlgorithm};
 use ring::digest::{SHA256, digest};
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
-use serde_json::Value;
 
-use super::{Object, Problem, ProblemKind, as_bytes};
+use super::{Object, Problem, ProblemKind};
+use crate::jwk::{Jwk, Padding, uncompressed_point};
 use crate::public::KeyDigest;
 
 /// A signature algorithm. MACs are not supported, so a public key can never act as a shared secret.
@@ -44,27 +44,22 @@ pub struct AccountKey {
 
 impl AccountKey {
     pub(super) fn parse(jwk: Object<'_>) -> Result<Self, Problem> {
-        Self::supported(jwk).filter(|_| !jwk.0.contains_key("d")).ok_or_else(|| {
+        Self::supported(jwk).ok_or_else(|| {
             ProblemKind::BadPublicKey
                 .because("expected a public P-256, P-384, Ed25519 or RSA (2048 to 4096 bits) key")
         })
     }
 
     fn supported(Object(jwk): Object<'_>) -> Option<Self> {
-        let text = |name| jwk.get(name).and_then(Value::as_str);
-        let bytes = |name| as_bytes(jwk.get(name)?);
-        let sized = |name, size| bytes(name).filter(|bytes| bytes.len() == size);
-        let point = |size| Some([vec![4], sized("x", size)?, sized("y", size)?].concat());
-        let (algorithm, bytes) = match (text("kty")?, text("crv")) {
-            ("EC", Some("P-256")) => (Algorithm::Es256, point(32)?),
-            ("EC", Some("P-384")) => (Algorithm::Es384, point(48)?),
-            ("OKP", Some("Ed25519")) => (Algorithm::EdDsa, sized("x", 32)?),
-            ("RSA", _) => {
+        let (algorithm, bytes) = match Jwk::parse(jwk, Padding::Rejected)? {
+            Jwk::P256 { x, y } => (Algorithm::Es256, uncompressed_point(&x, &y)),
+            Jwk::P384 { x, y } => (Algorithm::Es384, uncompressed_point(&x, &y)),
+            Jwk::Ed25519 { x } => (Algorithm::EdDsa, x.to_vec()),
+            Jwk::Rsa { n, e } => {
                 // A 2,048-bit modulus takes 257 bytes with its sign.
-                let (n, e) = (integer(bytes("n")?, 257, 513)?, integer(bytes("e")?, 1, 5)?);
-                (Algorithm::Rs256, der(0x30, &[n, e].concat())?)
+                let numbers = [integer(n, 257, 513)?, integer(e, 1, 5)?];
+                (Algorithm::Rs256, der(0x30, &numbers.concat())?)
             }
-            _ => return None,
         };
         Some(Self { algorithm, bytes })
     }
@@ -102,8 +97,7 @@ impl PublicKeyData for AccountKey {
 }
 
 /// Encodes a positive number as DER, if its length is within the limits.
-fn integer(number: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
-    let mut digits: Vec<_> = number.into_iter().skip_while(|byte| *byte == 0).collect();
+fn integer(mut digits: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
     let fits = digits.len() < bytes_max;
     if *digits.first()? >= 0x80 {
         digits.insert(0, 0);
