@@ -544,7 +544,8 @@ mod tests {
 
     /// Returns every command and subcommand.
     fn all_commands() -> Vec<clap::Command> {
-        let (mut all, mut at) = (vec![command()], 0);
+        let mut all = vec![command()];
+        let mut at = 0;
         while let Some(one) = all.get(at).cloned() {
             all.extend(one.get_subcommands().cloned());
             at += 1;

@@ -479,7 +479,8 @@ async fn all_pages<T>(
     what: &str,
     page: impl AsyncFn(String) -> Result<(Vec<T>, String), CallError>,
 ) -> Result<Vec<T>, CallError> {
-    let (mut all, mut after) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut after = String::new();
     for _ in 0..PAGES_MAX {
         let (items, next) = page(after).await?;
         all.extend(items);

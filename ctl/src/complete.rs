@@ -43,7 +43,8 @@ const KINDS: [(&str, Kind); 8] = [
 /// may be empty.
 pub(crate) fn next(root: &Command, typed: &[String]) -> Completion {
     let Some((last, before)) = typed.split_last() else { return Completion::Other };
-    let (mut command, mut place) = (root, 1);
+    let mut command = root;
+    let mut place = 1;
     let mut words = before.iter();
     while let Some(word) = words.next() {
         if word == "--" {

@@ -43,7 +43,8 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
     if reported_bytes > limit {
         return Err(too_large(reported_bytes));
     }
-    let (mut values, mut read_bytes) = (Vec::with_capacity(files.len()), 0_u64);
+    let mut values = Vec::with_capacity(files.len());
+    let mut read_bytes = 0_u64;
     for (name, _) in files {
         let value = Plaintext::obtain(class, &name, Some(&folder.join(&name)))?;
         // Check the total size again, since a file may have grown or reported the wrong size.

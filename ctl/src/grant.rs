@@ -37,7 +37,8 @@ impl GrantRequest {
     ) -> Result<Grant, service::GrantError> {
         let Self { target, uid, gid, mode, version, variable, .. } = self;
         let file = RawFileOptions { target, uid, gid, mode: *mode, version };
-        let (variable, field) = (variable.clone(), self.field.clone());
+        let variable = variable.clone();
+        let field = self.field.clone();
         Ok(Grant { variable, field, ..Grant::parse(class, object, file)? })
     }
 }
@@ -211,7 +212,10 @@ mod tests {
 
     fn request(source: &str, target: &str, mode: u32) -> GrantRequest {
         let [source, target, own] = [source, target, ""].map(str::to_owned);
-        let (uid, gid, version, variable) = (own.clone(), own, String::new(), None);
+        let uid = own.clone();
+        let gid = own;
+        let version = String::new();
+        let variable = None;
         GrantRequest { source, target, uid, gid, mode, version, variable, field: None }
     }
 

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 
 /// Compares two names in natural order.
 pub(crate) fn compare(left: &str, right: &str) -> Ordering {
-    let (mut left, mut right) = (left.as_bytes(), right.as_bytes());
+    let mut left = left.as_bytes();
+    let mut right = right.as_bytes();
     loop {
         let (left_digits, left_rest) = split_digits(left);
         let (right_digits, right_rest) = split_digits(right);
@@ -31,7 +32,8 @@ fn split_digits(text: &[u8]) -> (&[u8], &[u8]) {
 
 /// Compares two digit strings numerically. On a tie, fewer leading zeros sort first.
 fn compare_numbers(left: &[u8], right: &[u8]) -> Ordering {
-    let (a, b) = (without_zeros(left), without_zeros(right));
+    let a = without_zeros(left);
+    let b = without_zeros(right);
     a.len().cmp(&b.len()).then_with(|| a.cmp(b)).then_with(|| left.len().cmp(&right.len()))
 }
 

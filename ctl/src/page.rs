@@ -82,7 +82,8 @@ impl Page {
 
     /// Appends a label and its text. On a terminal, the text wraps with a hanging indent.
     pub(crate) fn entry(&mut self, tone: Tone, label: &str, text: &str) {
-        let (indent, text) = (measure_text_width(label), out::printable(text));
+        let indent = measure_text_width(label);
+        let text = out::printable(text);
         let lines = match self.width {
             Some(width) => wrap(&text, width.saturating_sub(indent)),
             None => vec![text],

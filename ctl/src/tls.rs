@@ -71,7 +71,8 @@ mod tests {
         assert!(roots(b"").is_none());
         assert!(roots(b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n").is_none());
         let missing = connector(Some(Path::new("/nowhere/ca.pem"))).err();
-        let (file, reason) = ("/nowhere/ca.pem".to_owned(), "no such file or directory".to_owned());
+        let file = "/nowhere/ca.pem".to_owned();
+        let reason = "no such file or directory".to_owned();
         assert_eq!(missing, Some(TlsError::Read { file, reason }));
     }
 }

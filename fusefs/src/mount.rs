@@ -44,11 +44,13 @@ pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
 pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let own = || {
-        let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
+        let user = rustix::process::geteuid();
+        let group = rustix::process::getegid();
         (user.as_raw(), group.as_raw())
     };
     let (user, group) = owner.unwrap_or_else(own);
-    let (user, group) = (user.to_string(), group.to_string());
+    let user = user.to_string();
+    let group = group.to_string();
     for (key, value) in [
         ("source", "fusefs"),
         ("fd", &device.as_raw_fd().to_string()),
@@ -253,8 +255,8 @@ impl AbortHandle {
     pub(crate) fn of(root: &OwnedFd) -> io::Result<Self> {
         // With an empty mask, the kernel reports the device even for a superblock that this process
         // cannot access. `STATX_DONT_SYNC` stops older kernels from querying the server anyway.
-        let (flags, nothing) =
-            (AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+        let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let nothing = StatxFlags::empty();
         let connection = rustix::fs::statx(root, "", flags, nothing)?.stx_dev_minor;
         let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
         rustix::mount::fsconfig_create(context.as_fd())?;

@@ -45,7 +45,8 @@ impl Opener {
     pub(crate) fn open(&self, name: &str) -> io::Result<OwnedFd> {
         let socket = self.0.lock();
         retry_on_intr(|| rustix::net::send(&*socket, name.as_bytes(), SendFlags::NOSIGNAL))?;
-        let (mut errno, mut space) = ([0; 4], [MaybeUninit::uninit(); CONTROL_BYTES]);
+        let mut errno = [0; 4];
+        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         retry_on_intr(|| {
             let mut parts = [IoSliceMut::new(&mut errno)];

@@ -169,7 +169,8 @@ impl RamFiles {
                 continue;
             }
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
-            let (owner, group) = (Uid::from_raw(file.uid), Gid::from_raw(file.gid));
+            let owner = Uid::from_raw(file.uid);
+            let group = Gid::from_raw(file.gid);
             let flags = AtFlags::SYMLINK_NOFOLLOW;
             ignore_chown_denied(rustix::fs::chownat(
                 &self.root,
@@ -265,7 +266,8 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
 /// Creates an unlinked file that contains `bytes` and is never swapped.
 pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
     // On Linux 5.10, ramfs does not support `O_TMPFILE`.
-    let (root, flags) = (writable()?, OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC);
+    let root = writable()?;
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
     let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
     rustix::fs::unlinkat(&root, "file", AtFlags::empty())?;
     io::Write::write_all(&mut file, bytes)?;
@@ -307,7 +309,8 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
         }
         rest = rest.get(written..).unwrap_or_default();
     }
-    let (owner, group) = (Uid::from_raw(file.uid), Gid::from_raw(file.gid));
+    let owner = Uid::from_raw(file.uid);
+    let group = Gid::from_raw(file.gid);
     ignore_chown_denied(rustix::fs::fchown(&opened, Some(owner), Some(group)))?;
     rustix::fs::fchmod(&opened, Mode::from_raw_mode(file.mode & 0o777))?;
     let modified = timespec(file.modified_ns);

@@ -90,7 +90,8 @@ impl Server {
         // Start the handle numbers at a value derived from the PID, so that they do not collide
         // with handles that a previous daemon issued and that may still be open.
         let first = (u64::from(std::process::id()) << 32) | 1;
-        let (listings, handles_given) = (Mutex::default(), AtomicU64::new(first));
+        let listings = Mutex::default();
+        let handles_given = AtomicU64::new(first);
         Self { gate, handshake, watches, single_subtree, listings, handles_given }
     }
 

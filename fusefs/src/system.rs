@@ -365,7 +365,8 @@ impl ServerParts {
     }
 
     fn server(&self) -> Server {
-        let (gate, handshake) = (Arc::clone(&self.gate), Arc::clone(&self.handshake));
+        let gate = Arc::clone(&self.gate);
+        let handshake = Arc::clone(&self.handshake);
         Server::new(gate, handshake, Arc::clone(&self.watches), self.alone)
     }
 }

@@ -133,7 +133,8 @@ const NO_PARAMETERS: [u8; 2] = [5, 0];
 impl SignatureScheme {
     /// Accepts ECDSA with SHA-256 or SHA-384, and RSA PKCS #1 with SHA-256, SHA-384 or SHA-512.
     pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
-        let ([_, _, _, _, ecdsa @ ..], [_, _, _, _, rsa @ ..]) = (ECDSA_WITH, RSA_WITH);
+        let [_, _, _, _, ecdsa @ ..] = ECDSA_WITH;
+        let [_, _, _, _, rsa @ ..] = RSA_WITH;
         let name = algorithm.algorithm.as_bytes();
         if let Some(last) = name.strip_prefix(&ecdsa) {
             return match last {

@@ -51,7 +51,8 @@ pub enum CrossError {
 /// Signs one root with another root's key, and returns one PEM block. The result keeps the
 /// subject's name, key and key usages, and expires no later than either root.
 pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<String, CrossError> {
-    let (subject_der, issuer_der) = (only(plan.subject_pem)?, only(plan.issuer_pem)?);
+    let subject_der = only(plan.subject_pem)?;
+    let issuer_der = only(plan.issuer_pem)?;
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(CrossError::Root)?;
     for root in [&subject, &issuer] {
@@ -120,18 +121,22 @@ mod tests {
     use crate::tests::fixture::{self, DAY, HOUR, NOW, ROOT_END, Root};
 
     fn cross(subject: &Root, issuer: &Root, now_secs: u64) -> Result<String, String> {
-        let (subject_pem, issuer_pem) = (&subject.pem, &issuer.pem);
+        let subject_pem = &subject.pem;
+        let issuer_pem = &issuer.pem;
         let plan = CrossPlan { subject_pem, issuer_pem, now_secs, serial: [5; SERIAL_BYTES] };
         cross_sign(&plan, &issuer.key).map_err(|error| error.to_string())
     }
 
     #[test]
     fn cross_certificate_keeps_subject_and_changes_issuer() {
-        let (old, new) = (Root::of(1, NOW), Root::of(2, NOW + 30 * DAY));
+        let old = Root::of(1, NOW);
+        let new = Root::of(2, NOW + 30 * DAY);
         let now = NOW + 40 * DAY;
         for (subject, issuer) in [(&new, &old), (&old, &new)] {
-            let (made, root) = (cross(subject, issuer, now).unwrap(), fixture::only(&subject.pem));
-            let (made, above) = (fixture::only(&made), fixture::only(&issuer.pem));
+            let made = cross(subject, issuer, now).unwrap();
+            let root = fixture::only(&subject.pem);
+            let made = fixture::only(&made);
+            let above = fixture::only(&issuer.pem);
             let [made, root, above] =
                 [&made, &root, &above].map(|der| Certificate::read_authority(der).unwrap());
             assert_eq!(made.parsed.subject().as_raw(), root.parsed.subject().as_raw());
@@ -146,7 +151,8 @@ mod tests {
 
     #[test]
     fn unsuitable_roots_are_rejected_with_specific_errors() {
-        let (old, new) = (Root::of(1, NOW), Root::of(2, NOW + 30 * DAY));
+        let old = Root::of(1, NOW);
+        let new = Root::of(2, NOW + 30 * DAY);
         let now = NOW + 30 * DAY;
         let refused = |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
         let mixed = |pem: &Root, key: Root| Root { pem: pem.pem.clone(), key: key.key };

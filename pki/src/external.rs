@@ -138,8 +138,9 @@ pub fn parse_cross_response(
     now_secs: u64,
 ) -> Result<String, CaResponseError> {
     let of_root = |error| CaResponseError::Certificate(IdentityError::Root(error));
-    let (cross_der, subject_der, issuer_der) =
-        (certificate_in(answer)?, only(subject_pem)?, only(issuer_pem)?);
+    let cross_der = certificate_in(answer)?;
+    let subject_der = only(subject_pem)?;
+    let issuer_der = only(issuer_pem)?;
     let cross = Certificate::read_authority(&cross_der).map_err(of_root)?;
     let subject = Certificate::read_authority(&subject_der).map_err(of_root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(of_root)?;

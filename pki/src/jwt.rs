@@ -206,8 +206,9 @@ impl<'a> Claims<'a> {
 
     fn require_time(&self, now_secs: u64) -> Result<(), JwtError> {
         let time = |name| self.0.get(name).map(|at| at.as_u64().ok_or(JwtError::Times)).transpose();
-        let (end, issued, begin) =
-            (time("exp")?.ok_or(JwtError::Times)?, time("iat")?, time("nbf")?);
+        let end = time("exp")?.ok_or(JwtError::Times)?;
+        let issued = time("iat")?;
+        let begin = time("nbf")?;
         let late = now_secs.saturating_sub(end);
         if late >= LEEWAY_SECS {
             return Err(JwtError::Expired { secs: late });

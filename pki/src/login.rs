@@ -203,7 +203,8 @@ mod tests {
     #[test]
     fn malformed_login_urls_are_rejected() {
         let text = line(Some(TokenSecret::new([3; 16]))).to_text().to_string();
-        let (more, other) = (format!("{text}/"), text.replace("[::1]", "a;b"));
+        let more = format!("{text}/");
+        let other = text.replace("[::1]", "a;b");
         for wrong in [text.strip_suffix('3').unwrap(), &more, &other, "coffer://a:1", ""] {
             assert!(LoginLine::parse(wrong).is_err(), "{wrong}");
         }

@@ -36,8 +36,10 @@ pub fn pem_to_der(pem: &str) -> Result<Vec<Vec<u8>>, PemError> {
 
 /// Decodes all blocks, each of which must have the label `kind`.
 pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
-    let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
-    let (mut bodies, mut open) = (Vec::new(), None::<String>);
+    let begin = format!("-----BEGIN {kind}-----");
+    let end = format!("-----END {kind}-----");
+    let mut bodies = Vec::new();
+    let mut open = None::<String>;
     for (line, text) in (1..).zip(pem.lines()) {
         open = match open {
             None if text.is_empty() => None,
@@ -61,7 +63,8 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
 /// Decodes the blocks with the label `kind`, and ignores everything around them, such as the
 /// descriptions that other tools print. Yields `None` for a damaged block.
 pub(crate) fn embedded(text: &str, kind: &str) -> impl Iterator<Item = Option<Vec<u8>>> {
-    let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
+    let begin = format!("-----BEGIN {kind}-----");
+    let end = format!("-----END {kind}-----");
     let blocks: Vec<&str> = text.split(&begin).skip(1).collect();
     blocks.into_iter().map(move |block| {
         let (digits, _) = block.split_at(block.find('-')?);
@@ -72,7 +75,8 @@ pub(crate) fn embedded(text: &str, kind: &str) -> impl Iterator<Item = Option<Ve
 
 /// Encodes DER bytes as one PEM block with the label `kind`.
 pub(crate) fn format(kind: &str, der: &[u8]) -> String {
-    let (begin, end) = (format!("-----BEGIN {kind}-----\n"), format!("-----END {kind}-----\n"));
+    let begin = format!("-----BEGIN {kind}-----\n");
+    let end = format!("-----END {kind}-----\n");
     let lines = der.chunks(LINE / 4 * 3);
     // Growing the buffer would leave copies of a private key in freed memory.
     let sizes = [begin.len(), lines.len().saturating_mul(LINE + 1), end.len()];

@@ -35,8 +35,10 @@ mod tests {
         for (not_before_secs, not_after_secs, expected) in
             [(0, 4_600, 4_100), (5_000, 9_600, 9_100), (0, 1_000, 1_000)]
         {
-            let (cluster, node) = ("c".to_owned(), "n".to_owned());
-            let (role, key) = (Role::Worker, KeyDigest::from_bytes([1; 32]));
+            let cluster = "c".to_owned();
+            let node = "n".to_owned();
+            let role = Role::Worker;
+            let key = KeyDigest::from_bytes([1; 32]);
             let claim = Claim { cluster, node, role, key, not_before_secs, not_after_secs };
             assert_eq!(
                 due(&claim, 0, not_before_secs),

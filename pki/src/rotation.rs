@@ -267,7 +267,9 @@ impl Rotation {
                 Ok(Some(Self { id: new_id, phase: Phase::Withdrawing, since_secs, ..*self }))
             }
             (RotationMode::Careful, Phase::Reissuing) => {
-                let (from, to, mode) = (self.to, self.from, RotationMode::Reversed);
+                let from = self.to;
+                let to = self.from;
+                let mode = RotationMode::Reversed;
                 Ok(Some(Self { id: new_id, from, to, mode, phase: self.phase, since_secs }))
             }
             (RotationMode::Careful, Phase::Retiring) => Err(AbortError::TooLate),

@@ -114,7 +114,8 @@ fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
 /// counter.
 fn hardware_message(application: &[u8], token: &[u8], signed: &[u8]) -> Option<Vec<u8>> {
     let [flags, _, _, _, _] = token else { return None };
-    let (application, signed) = (digest(&SHA256, application), digest(&SHA256, signed));
+    let application = digest(&SHA256, application);
+    let signed = digest(&SHA256, signed);
     (flags & USER_PRESENT != 0).then(|| [application.as_ref(), token, signed.as_ref()].concat())
 }
 

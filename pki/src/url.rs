@@ -53,7 +53,9 @@ impl HttpsUrl {
         if host.is_empty() || !host.bytes().all(is_part) {
             return Err(UrlError::Host);
         }
-        let (text, authority, host) = (text.to_owned(), authority.to_owned(), host.to_owned());
+        let text = text.to_owned();
+        let authority = authority.to_owned();
+        let host = host.to_owned();
         Ok(Self { text, authority, host, port, target })
     }
 

@@ -70,7 +70,8 @@ impl Row {
 
     /// Finds the largest such message that is within the limit.
     fn largest(&self) -> Vec<u8> {
-        let (mut fits, mut past) = (0, self.elements_max());
+        let mut fits = 0;
+        let mut past = self.elements_max();
         assert!(matches!((self.bound)(&self.message(past)), Err(BoundError::TooLarge(_))));
         while past - fits > 1 {
             let half = fits.midpoint(past);

@@ -363,7 +363,8 @@ impl Folder for FaultyDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Call::Rename)?;
-        let (from, to) = (self.full_name(from), self.full_name(to));
+        let from = self.full_name(from);
+        let to = self.full_name(to);
         let file = state.file(&from)?;
         self.done(state, Operation::Rename { from, to, file });
         Ok(())

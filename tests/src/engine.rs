@@ -100,7 +100,8 @@ impl Engine {
         let programs = programs();
         let hosts = Arc::new(Hosts::for_test(count));
         let start = |at| {
-            let (scratch, hosts) = (Scratch::new(), Arc::clone(&hosts));
+            let scratch = Scratch::new();
+            let hosts = Arc::clone(&hosts);
             let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
             Self { scratch, hosts, at, networks, child: child.expect("the engine should start") }
         };
@@ -178,7 +179,8 @@ impl Engine {
     /// Imports a busybox image and returns its name.
     pub fn image(&self) -> &'static str {
         let programs = debian("busybox", &["busybox-static"]);
-        let (root, archive) = (self.scratch.path("image"), self.scratch.path("image.tar"));
+        let root = self.scratch.path("image");
+        let archive = self.scratch.path("image.tar");
         fs::create_dir_all(root.join("bin")).expect("the scratch directory should be writable");
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
         let busybox =

@@ -29,7 +29,8 @@ pub fn environment(node: &Node) -> Vec<(String, String)> {
 
 /// Offsets a node's clock from the real time by `seconds`. The change takes effect within a second.
 pub fn step(node: &Node, seconds: i64) {
-    let (draft, file) = (node.scratch().path("clock-draft"), node.scratch().path(OFFSET));
+    let draft = node.scratch().path("clock-draft");
+    let file = node.scratch().path(OFFSET);
     fs::write(&draft, format!("{seconds:+}s\n")).expect("the scratch directory should be writable");
     fs::rename(&draft, &file).expect("the scratch directory should be writable");
 }

@@ -32,7 +32,8 @@ impl Hosts {
             let [first, second, ..] = random_number().to_le_bytes();
             Self::claim([first & 1, second], count)
         });
-        let (name, network) = (&hosts.name, &hosts.network);
+        let name = &hosts.name;
+        let network = &hosts.network;
         ip(&format!("addr add {network}.254/24 dev {name}"));
         ip(&format!("link set {name} up"));
         for at in 0..count {

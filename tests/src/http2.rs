@@ -124,7 +124,8 @@ pub async fn flood_with_data(
     }
     windows.connection -= 5 * i64::try_from(calls).unwrap();
     windows.calls.iter_mut().flatten().for_each(|window| *window -= 5);
-    let (mut sent, letters) = (0, [0; FRAME_BYTES]);
+    let mut sent = 0;
+    let letters = [0; FRAME_BYTES];
     while sent < most {
         if let Some((call, length)) = windows.next() {
             if to.write_all(&frame(0, 0, number(call), &letters[..length])).await.is_err() {

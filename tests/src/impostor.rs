@@ -95,7 +95,8 @@ impl CannedResponses {
 
 async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: CannedResponses) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (tls, answers) = (Arc::clone(&tls), answers.clone());
+        let tls = Arc::clone(&tls);
+        let answers = answers.clone();
         tokio::spawn(async move {
             let Ok(start) = LazyConfigAcceptor::new(Acceptor::default(), stream).await else {
                 return;
@@ -159,7 +160,8 @@ impl Impostor {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
-        let (channels, server_name) = (Mutex::default(), "swarm-manager");
+        let channels = Mutex::default();
+        let server_name = "swarm-manager";
         Self { own: membership(node), tls, channels, uses_key_only: false, server_name, runtime }
     }
 

@@ -60,7 +60,8 @@ fn launcher(name: &str) -> (&str, String) {
         "dig" | "haproxy" => {
             let root = packages::debian_program("dns-clients", &["bind9-dnsutils", "haproxy"]);
             let program = root.join(if name == "dig" { "usr/bin" } else { "usr/sbin" }).join(name);
-            let (root, lib) = (quoted(&root), format!("lib/{}-linux-gnu", std::env::consts::ARCH));
+            let root = quoted(&root);
+            let lib = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
             (name, format!("LD_LIBRARY_PATH={root}/usr/{lib}:{root}/{lib} {}", exec(&program)))
         }
         "hvac" => ("python3", python_with(&python("hvac"))),

@@ -87,7 +87,9 @@ impl Proxies {
             let listener = runtime
                 .block_on(TcpListener::bind(proxy))
                 .expect("the proxy address should be free");
-            let (rules, pids, inner) = (rules.subscribe(), Arc::clone(&pids), inner.clone());
+            let rules = rules.subscribe();
+            let pids = Arc::clone(&pids);
+            let inner = inner.clone();
             runtime.spawn(serve(listener, inner, to, rules, pids));
         }
         Self { rules, pids, _runtime: runtime }
@@ -121,7 +123,9 @@ async fn serve(
     pids: Pids,
 ) {
     while let Ok((stream, source)) = listener.accept().await {
-        let (inner, rules, pids) = (inner.clone(), rules.clone(), Arc::clone(&pids));
+        let inner = inner.clone();
+        let rules = rules.clone();
+        let pids = Arc::clone(&pids);
         tokio::spawn(async move {
             let proxy = stream.local_addr().expect("the stream should be connected");
             let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -199,7 +203,8 @@ fn dialer(source: SocketAddr, proxy: SocketAddr, pids: &[Option<u32>]) -> Option
 /// load.
 fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(source), SocketAddr::V4(proxy)) = (source, proxy) else { return None };
-    let (family, protocol) = (2, 6);
+    let family = 2;
+    let protocol = 6;
     let mut request = Vec::with_capacity(72);
     // Build the netlink header: the length, `SOCK_DIAG_BY_FAMILY`, `NLM_F_REQUEST`, and zero for
     // the sequence number and port.

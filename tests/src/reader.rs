@@ -71,7 +71,8 @@ pub struct ObservedChange {
 
 /// Parses reader output into changes and faults.
 pub fn parse_reader_output(text: &str) -> (Vec<ObservedChange>, Vec<String>) {
-    let (mut seen, mut faults) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut faults = Vec::new();
     for line in text.lines() {
         let words: Vec<_> = line.split(' ').collect();
         match words[..] {

@@ -96,7 +96,8 @@ async fn serve(tls: TlsAcceptor, stream: TcpStream, inbox: Arc<Mutex<Inbox>>) ->
     while let Some((name, value)) = lines.next_line().await?.unwrap_or_default().split_once(": ") {
         headers.insert(name.to_owned(), value.to_owned());
     }
-    let (mut stream, mut body) = (lines.into_inner(), String::new());
+    let mut stream = lines.into_inner();
+    let mut body = String::new();
     (&mut stream)
         .take(headers["content-length"].parse().unwrap())
         .read_to_string(&mut body)
@@ -105,7 +106,8 @@ async fn serve(tls: TlsAcceptor, stream: TcpStream, inbox: Arc<Mutex<Inbox>>) ->
     let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY.as_bytes()).unwrap());
     let tag = hmac::sign(&key, format!("{id}.{}.{body}", headers["webhook-timestamp"]).as_bytes());
     assert_eq!(headers["webhook-signature"], format!("v1,{}", BASE64.encode(tag.as_ref())));
-    let (body, status) = (serde_json::from_str(&body)?, inbox.lock().unwrap().status);
+    let body = serde_json::from_str(&body)?;
+    let status = inbox.lock().unwrap().status;
     inbox.lock().unwrap().deliveries.push(Delivery { id, body, status });
     if let Some(status) = status {
         // The announced body never arrives, so a client that waited for it would time out.

@@ -32,7 +32,8 @@ impl Registry {
     /// Exports an image from the engine and serves it.
     pub fn with(engine: &Engine, image: &str) -> Self {
         let scratch = Scratch::new();
-        let (archive, folder) = (scratch.path("image.tar"), scratch.path("image"));
+        let archive = scratch.path("image.tar");
+        let folder = scratch.path("image");
         fs::create_dir(&folder).expect("the scratch directory should be writable");
         let archive = archive.to_str().expect("test paths are UTF-8");
         let socket = format!("unix://{}", engine.socket().display());
@@ -45,7 +46,8 @@ impl Registry {
             |name: &str| fs::read(folder.join(name)).expect("the file should be in the archive");
         let parts: Value =
             serde_json::from_slice(&read("manifest.json")).expect("the manifest should be JSON");
-        let (config, layer) = (&parts[0]["Config"], &parts[0]["Layers"][0]);
+        let config = &parts[0]["Config"];
+        let layer = &parts[0]["Layers"][0];
         let config = read(config.as_str().expect("the manifest should name a config"));
         let layer = read(layer.as_str().expect("the manifest should name a layer"));
         let described: Value = serde_json::from_slice(&config).expect("the config should be JSON");
@@ -104,7 +106,8 @@ impl Registry {
 /// Handles a single request and closes the connection.
 fn respond(mut stream: TcpStream, pages: &Pages) {
     stream.set_read_timeout(Some(READ_TIMEOUT)).ok();
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
         // Docker Engine tries TLS first. Close such a connection so that it falls back to plain
         // HTTP.
@@ -115,7 +118,8 @@ fn respond(mut stream: TcpStream, pages: &Pages) {
     }
     let head = String::from_utf8_lossy(&head).into_owned();
     let mut words = head.split(' ');
-    let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     let is_known = head.lines().any(|line| {
         line.split_once(": ").is_some_and(|(name, value)| {
             name.eq_ignore_ascii_case("authorization") && value == BASIC

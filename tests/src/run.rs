@@ -29,7 +29,8 @@ impl Run {
     pub fn of_child(child: Child) -> Self {
         let output = child.wait_with_output().expect("the program should be waitable");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let (stdout, stderr) = (text(output.stdout), without_waiting(&text(output.stderr)));
+        let stdout = text(output.stdout);
+        let stderr = without_waiting(&text(output.stderr));
         Self { code: output.status.code(), stdout, stderr }
     }
 

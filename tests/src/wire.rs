@@ -72,7 +72,8 @@ impl Wire {
         ));
         let addr = addr.to_owned();
         let connector = tower::service_fn(move |_: Uri| {
-            let (addr, tls) = (addr.clone(), tls.clone());
+            let addr = addr.clone();
+            let tls = tls.clone();
             async move {
                 let stream = TcpStream::connect(addr).await?;
                 stream.set_nodelay(true)?;

@@ -124,7 +124,8 @@ impl Guard {
     }
 
     fn start_session(&self, request: &Parts, receipt: String) -> Response {
-        let (path, session) = (self.path.expose(), self.session.expose());
+        let path = self.path.expose();
+        let session = self.session.expose();
         let session =
             format!("{SESSION_COOKIE}{session}; HttpOnly; SameSite=Strict; Path=/{path}/");
         let cookies = AppendHeaders([(SET_COOKIE, session), (SET_COOKIE, receipt)]);

@@ -111,7 +111,8 @@ mod tests {
             (CommandLine, [(0, false, First), (1, true, Contested)]),
             (CommandLine, [(0, false, First), (60, false, Invalid)]),
         ] {
-            let (mut links, start) = (Links::default(), Instant::now());
+            let mut links = Links::default();
+            let start = Instant::now();
             links.add(Token::new(&[1]), delivery, start);
             for (secs, has_receipt, expected) in uses {
                 let now = start + Duration::from_secs(secs);

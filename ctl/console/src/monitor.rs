@@ -69,7 +69,8 @@ pub(crate) fn subscribe(cluster: &Cluster) -> watch::Receiver<Health> {
     if let Some(health) = &*running {
         return health.subscribe();
     }
-    let (cluster, (health, receiver)) = (cluster.clone(), watch::channel(Health::default()));
+    let cluster = cluster.clone();
+    let (health, receiver) = watch::channel(Health::default());
     *running = Some(health.clone());
     tokio::spawn(async move {
         loop {

@@ -48,7 +48,9 @@ pub(crate) struct Page {
 
 impl Page {
     pub(crate) fn new(section: Section, title: &str, body: &impl Template) -> Self {
-        let (title, body, feed) = (title.to_owned(), body.to_string(), "live".to_owned());
+        let title = title.to_owned();
+        let body = body.to_string();
+        let feed = "live".to_owned();
         Self { section, title, body, status: StatusCode::OK, feed }
     }
 

@@ -108,7 +108,8 @@ impl Server {
     fn spawn(&self, stream: TcpStream) -> Connection {
         stream.set_nodelay(true).ok();
         let has_session = Arc::new(AtomicBool::new(false));
-        let (guard, router) = (Arc::clone(&self.guard), self.router.clone());
+        let guard = Arc::clone(&self.guard);
+        let router = self.router.clone();
         let flag = Arc::clone(&has_session);
         let task = tokio::spawn(async move {
             let service = service_fn(|request| respond(&guard, &router, &flag, request));

@@ -216,7 +216,9 @@ impl SharedContainerArgs {
         put(&mut options.has_tty, self.tty);
         put(&mut options.is_read_only, self.read_only);
         put(&mut options.init, self.init.map(Some));
-        let (privileges, add, drop) = (&mut options.privileges, self.cap_add, self.cap_drop);
+        let privileges = &mut options.privileges;
+        let add = self.cap_add;
+        let drop = self.cap_drop;
         // Remove each capability from both lists before adding it to one, so that the latest change
         // wins. Normalize the stored names first, because other clients may spell them differently.
         let is_named =
@@ -274,7 +276,8 @@ fn replace<T, K: PartialEq>(known: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) ->
 impl ChangeContainerArgs {
     /// Applies removals before additions, so that one command can replace an entry.
     pub(crate) fn apply(self, options: &mut ContainerOptions) -> Result<(), LabelsError> {
-        let (groups, dns) = (&mut options.privileges.groups, &mut options.dns);
+        let groups = &mut options.privileges.groups;
+        let dns = &mut options.dns;
         for (texts, add, remove) in [
             (groups, self.group_add, self.group_rm),
             (&mut dns.hosts, self.host_add, self.host_rm),
@@ -294,7 +297,8 @@ impl ChangeContainerArgs {
             pairs.extend(add);
         }
         options.labels = Labels::parse(labels)?;
-        let (mounts, ulimits) = (&mut options.mounts, &mut options.ulimits);
+        let mounts = &mut options.mounts;
+        let ulimits = &mut options.ulimits;
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
         let is_gone = |known: &Port| {

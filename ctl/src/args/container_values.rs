@@ -47,7 +47,8 @@ pub(crate) enum NetworkArg {
 
 /// Parses `host`, `backend` or `name=backend,alias=db`.
 pub(super) fn parse_network(text: &str) -> Result<NetworkArg, ValueError> {
-    let (mut name, mut aliases) = (text, Vec::new());
+    let mut name = text;
+    let mut aliases = Vec::new();
     for field in text.split(',').filter(|_| text.contains('=')) {
         match field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))? {
             ("name", value) => name = value,
@@ -91,7 +92,8 @@ struct MountFields {
 /// Splits `text` at commas, as in CSV: a quoted field may contain commas, and `""` inside it is a
 /// literal quote.
 fn fields(text: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted) = (vec![String::new()], false);
+    let mut fields = vec![String::new()];
+    let mut is_quoted = false;
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
         let Some(field) = fields.last_mut() else { break };
@@ -196,7 +198,8 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
         let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (published, target) = ports.split_once(':').unwrap_or(("0", ports));
         let protocol = parse_protocol(protocol)?;
-        let (target, published) = (number(target)?, number(published)?);
+        let target = number(target)?;
+        let published = number(published)?;
         return Ok(Port { protocol, target, published, is_mesh: false });
     }
     let mut port = Port { protocol: Protocol::Tcp, target: 0, published: 0, is_mesh: false };
@@ -210,7 +213,8 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
             "mode" if value == "host" => {}
             "mode" => return Err(ValueError::Ingress),
             key => {
-                let (key, field) = (key.to_owned(), field.to_owned());
+                let key = key.to_owned();
+                let field = field.to_owned();
                 return Err(ValueError::UnknownField { key, field });
             }
         }

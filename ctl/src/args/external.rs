@@ -36,7 +36,9 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
     if text == NONE {
         return Ok(ExternalCa { url: None, certificate: None });
     }
-    let (mut protocol, mut url, mut certificate) = (None, None, None);
+    let mut protocol = None;
+    let mut url = None;
+    let mut certificate = None;
     for field in text.split(',') {
         let pair = field.split_once('=');
         let (key, value) = pair.ok_or_else(|| ExternalCaError::Field(field.to_owned()))?;

@@ -191,7 +191,8 @@ impl SettingArgs {
         if let Some(user) = self.user {
             task.set_start(Start { user, ..task.start() })?;
         }
-        let (mut update, mut signal) = (task.follow.update(), task.follow.signal());
+        let mut update = task.follow.update();
+        let mut signal = task.follow.signal();
         put(&mut update, self.secret_update);
         put_parsed(&mut signal, self.secret_signal, |text| Signal::parse(text).map(Some), None)?;
         task.follow = Follow::of(update, signal)?;

@@ -9,7 +9,9 @@ pub(crate) struct Words(pub(crate) Vec<String>);
 
 /// Splits at whitespace that is not quoted or escaped.
 pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut rest = text.chars();
     while let Some(next) = rest.next() {
         match (next, quote) {

@@ -39,7 +39,9 @@ impl Client {
         (verb, kind, name): (Verb, Kind, &str),
         subject: Option<&SubjectName>,
     ) -> Result<CanIResponse, CallError> {
-        let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
+        let verb = verb.to_string();
+        let kind = kind.to_string();
+        let name = name.to_owned();
         let subject = subject.map(ToString::to_string).unwrap_or_default();
         self.request(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
     }
@@ -50,7 +52,9 @@ impl Client {
         &self,
         (verb, kind, name): (Verb, Kind, &str),
     ) -> Result<(Vec<RightHolder>, bool), CallError> {
-        let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
+        let verb = verb.to_string();
+        let kind = kind.to_string();
+        let name = name.to_owned();
         let answer = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
         Ok((answer.holders, answer.is_truncated))
     }

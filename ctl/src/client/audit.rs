@@ -16,7 +16,8 @@ impl Client {
         &self,
         query: AuditQuery,
     ) -> Result<ResponseStream<v1::AuditAnswer, Option<Answer>>, CallError> {
-        let (mut audit, follow) = (AuditClient::new(self.channel.clone()), query.follow);
+        let mut audit = AuditClient::new(self.channel.clone());
+        let follow = query.follow;
         let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
         // Use a long timeout, because a search may scan the whole log before it finds a match.
         Ok(ResponseStream::new(&self.host, stream, follow, |one| Ok(one.answer))

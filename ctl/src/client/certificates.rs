@@ -17,7 +17,8 @@ impl Client {
         limit: Option<u32>,
         before: Option<u64>,
     ) -> Result<Vec<Certificate>, CallError> {
-        let (limit, before) = (limit.unwrap_or(0), before.unwrap_or(0));
+        let limit = limit.unwrap_or(0);
+        let before = before.unwrap_or(0);
         let request = v1::CertificateLogRequest { limit, before };
         // Use a long timeout, because the daemon reads older entries from the audit log.
         let mut client = self.certificates_client();

@@ -59,7 +59,8 @@ impl Environment for ConsoleEnvironment {
 
     fn connect(&self) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(async {
-            let (mut first, environment) = (Some(self.dial().await?), self.clone());
+            let mut first = Some(self.dial().await?);
+            let environment = self.clone();
             // The channel calls this again if the manager closed the connection while it was idle.
             let connector =
                 tower::service_fn(move |_: Uri| environment.clone().reuse_or_dial(first.take()));

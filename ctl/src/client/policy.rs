@@ -20,7 +20,8 @@ impl Client {
         duration_secs: u64,
         reason: String,
     ) -> Result<(AccessRequest, Vec<String>), CallError> {
-        let (role, names) = (role.to_string(), names.to_string());
+        let role = role.to_string();
+        let names = names.to_string();
         let request = v1::CreateAccessRequest { role, names, duration_secs, reason };
         let answer =
             self.request(RequestsClient::new(self.channel.clone()).create(request)).await?;
@@ -60,7 +61,9 @@ impl Client {
         scope: &[Names],
     ) -> Result<(Vec<String>, Vec<String>), CallError> {
         let scope: Vec<_> = scope.iter().map(ToString::to_string).collect();
-        let (mut lines, mut after, mut index) = (Vec::new(), String::new(), None);
+        let mut lines = Vec::new();
+        let mut after = String::new();
+        let mut index = None;
         for _ in 0..PAGES_MAX {
             let request = v1::ExportPolicyRequest { scope: scope.clone(), after };
             let page =

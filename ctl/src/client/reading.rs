@@ -28,7 +28,8 @@ impl Client {
             v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
         };
         let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
-        let (asked, mut secrets) = (values.len(), SecretsClient::new(self.channel.clone()));
+        let asked = values.len();
+        let mut secrets = SecretsClient::new(self.channel.clone());
         let answer = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
         let wiped = |wire: v1::PlainValue| {
             (wire.name, wire.version_index, wire.is_object, Plaintext::received(wire.value))

@@ -59,7 +59,8 @@ pub(super) async fn connect(
     root: RootDigest,
     session: &Session,
 ) -> Result<ManagerConnection, ConnectError> {
-    let (mut reasons, mut advice) = (Vec::new(), NETWORK_ADVICE);
+    let mut reasons = Vec::new();
+    let mut advice = NETWORK_ADVICE;
     for addr in addrs {
         match connect_to(LoginLine { addr: addr.clone(), root, code: None }, session).await {
             Ok(reached) => return Ok(reached),
@@ -192,7 +193,8 @@ mod tests {
     fn cluster() -> (String, CertificateDer<'static>) {
         let random = random::source();
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);
-        let (root_key, manager) = (key().unwrap(), key().unwrap().public_key());
+        let root_key = key().unwrap();
+        let manager = key().unwrap().public_key();
         let issuing = IssueParams { now_secs: NOW_SECS, serial: random::bytes() };
         let leaf = issuing.server(&[], &manager, "c", &root_key).unwrap();
         (issuing.api_root("c", &root_key).unwrap(), leaf.into())
@@ -200,10 +202,12 @@ mod tests {
 
     #[test]
     fn only_certificates_from_pinned_root_are_trusted() {
-        let ((root, leaf), (other_root, other_leaf)) = (cluster(), cluster());
+        let (root, leaf) = cluster();
+        let (other_root, other_leaf) = cluster();
         let line = LoginLine { addr: String::new(), root: RootDigest::of(&root), code: None };
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        let (pinned, name) = (PinnedVerifier { line, algorithms }, SERVER_NAME.try_into().unwrap());
+        let pinned = PinnedVerifier { line, algorithms };
+        let name = SERVER_NAME.try_into().unwrap();
         for (case, leaf, roots, secs, expected) in [
             ("same cluster", &leaf, &[&root][..], NOW_SECS, true),
             ("another cluster", &other_leaf, &[&other_root], NOW_SECS, false),

@@ -256,7 +256,8 @@ impl Client {
         number: NonZeroU32,
         force: bool,
     ) -> Result<(), CallError> {
-        let (reference, number) = (reference.to_owned(), number.get());
+        let reference = reference.to_owned();
+        let number = number.get();
         self.change(class, "Destroy", v1::DestroyVersionRequest { reference, number, force }).await
     }
 

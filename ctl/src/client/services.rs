@@ -135,7 +135,8 @@ impl Client {
         seen: &Service,
         spec: &ServiceSpec,
     ) -> Result<(), CallError> {
-        let (reference, expected) = (seen.id.clone(), seen.version_index);
+        let reference = seen.id.clone();
+        let expected = seen.version_index;
         let spec = Some(spec_to(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };
         Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
@@ -144,7 +145,8 @@ impl Client {
     /// Restores a service's previous spec. Fails if the service has changed since the caller
     /// fetched `seen`.
     pub(crate) async fn rollback_service(&self, seen: &Service) -> Result<(), CallError> {
-        let (reference, expected) = (seen.id.clone(), seen.version_index);
+        let reference = seen.id.clone();
+        let expected = seen.version_index;
         let request = v1::RollbackServiceRequest { reference, expected };
         self.request(self.services().rollback(request)).await.map(|_| ())
     }

@@ -31,7 +31,8 @@ impl Client {
     }
 
     pub(crate) async fn undelete_version(&self, name: &str, number: u32) -> Result<(), CallError> {
-        let (path, mark) = (kv::path_of(name), v1::KvMark::Undelete.into());
+        let path = kv::path_of(name);
+        let mark = v1::KvMark::Undelete.into();
         let request = v1::KvMarkRequest { path, mark, versions: vec![number] };
         self.request(KvClient::new(self.channel.clone()).mark(request)).await.map(drop)
     }

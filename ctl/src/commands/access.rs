@@ -121,7 +121,8 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
 }
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
-    let (subject, what) = (&binding.subject, display::role_over_names(binding));
+    let subject = &binding.subject;
+    let what = display::role_over_names(binding);
     let question = format!("Make {subject} {what}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
@@ -137,7 +138,8 @@ async fn grant(
     let reach = client.grant(binding, true).await?;
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
-    let (subject, what) = (&binding.subject, display::role_over_names(binding));
+    let subject = &binding.subject;
+    let what = display::role_over_names(binding);
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
         let before = if until == 0 {
@@ -174,15 +176,17 @@ fn match_summary(answer: &GrantResponse) -> String {
 
 /// Revokes a binding, and warns if another binding still covers the same names.
 async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
-    let (client, binding, subject) =
-        (Client::connect(host).await?, binding_of(args, 0), &args.subject);
+    let client = Client::connect(host).await?;
+    let binding = binding_of(args, 0);
+    let subject = &args.subject;
     client.revoke(&binding).await?;
     out::line(format_args!("{subject} is no longer {}.", display::role_over_names(&binding)))?;
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let asked = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
         let Some(left) = asked.ok().and_then(|answer| answer.binding) else { continue };
-        let (what, by) = (display::role_over_names(&left), &left.subject);
+        let what = display::role_over_names(&left);
+        let by = &left.subject;
         return Ok(out::line(format_args!(
             "{subject} can still {verb} these secrets, because {by} is {what}."
         ))?);

@@ -81,7 +81,8 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
         None => "issued by the cluster".to_owned(),
     };
     let discovery = format!("Consul API:   {}\nDNS:          {}", port.consul_addr, port.dns_addr);
-    let (addr, managers) = (&port.addr, manager_table(&port));
+    let addr = &port.addr;
+    let managers = manager_table(&port);
     Ok(out::line(format_args!(
         "Address:      {addr}\nNames:        {names}\nCertificate:  {certificate}\n{discovery}\n\n{managers}"
     ))?)

@@ -98,7 +98,8 @@ async fn reads(
 
 /// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
-    let (logs, now) = (if args.changes { &["changes"] } else { logs }, clock::now_ns());
+    let logs = if args.changes { &["changes"] } else { logs };
+    let now = clock::now_ns();
     let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.resolve(now)));
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
@@ -141,7 +142,8 @@ async fn show(
     if *format == LineFormat::Plain {
         record::header(Page::for_stdout()).print()?;
     }
-    let (mut shown, mut count) = (Ok(()), 0);
+    let mut shown = Ok(());
+    let mut count = 0;
     while let Some(answer) = answers.next().await? {
         match answer {
             Some(Answer::Record(one)) => {
@@ -189,8 +191,8 @@ fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {
 
 /// Saves the cursor atomically, so that the position is not lost if this process is killed.
 fn store_cursor(path: &Path, cursor: AuditCursor) -> Result<(), WriteError> {
-    let (numbers, draft) =
-        (serde_json::Value::from_iter(cursor.numbers), path.with_added_extension("new"));
+    let numbers = serde_json::Value::from_iter(cursor.numbers);
+    let draft = path.with_added_extension("new");
     private_file::replace(&draft, format!("{numbers}\n").as_bytes())?;
     fs::rename(&draft, path).map_err(|error| WriteError::new(path, &error))
 }

@@ -109,7 +109,8 @@ async fn inspect(
         Some("json") => true,
         Some(other) => return Err(BackupError::Format(other.to_owned()).into()),
     };
-    let (key, file) = (key::key(key, path)?, open(path)?);
+    let key = key::key(key, path)?;
+    let file = open(path)?;
     let start = io::Read::take(file, BACKUP_START_BYTES);
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
@@ -124,7 +125,8 @@ async fn verify(
     format: JsonArgs,
     path: &Path,
 ) -> Result<(), Failure> {
-    let (key, file) = (key::key(key, path)?, open(path)?);
+    let key = key::key(key, path)?;
+    let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let sent = client.verify_backup(key, file).await;
@@ -142,7 +144,8 @@ async fn restore(
     advertise_addr: String,
     path: &Path,
 ) -> Result<(), Failure> {
-    let (key, file) = (key::key(key, path)?, open(path)?);
+    let key = key::key(key, path)?;
+    let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let sent = client.restore_backup(key, advertise_addr, file).await;
@@ -172,7 +175,8 @@ async fn restore_secrets(
     only: Vec<String>,
     path: &Path,
 ) -> Result<(), Failure> {
-    let (key, file) = (key::key(key, path)?, open(path)?);
+    let key = key::key(key, path)?;
+    let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
     let sent = client.restore_secrets(key, only, file).await;

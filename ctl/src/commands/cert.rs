@@ -80,7 +80,8 @@ fn timestamp(secs: u64) -> String {
 
 /// Formats an expiry as `in 7 days` or `2 hours ago`.
 fn relative(secs: u64) -> String {
-    let (now, at) = (clock::now_ns(), nanos(secs));
+    let now = clock::now_ns();
+    let at = nanos(secs);
     if at < now {
         return human::age(now, at).to_lowercase();
     }

@@ -79,11 +79,13 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
 /// Returns a job's outcome, or `None` if the service is not a job or still has tasks to run. A job
 /// that cannot be scheduled counts as unfinished.
 fn job_outcome(service: &Service) -> Option<Result<(), ServiceError>> {
-    let (job, wanted) = (service.job?, service.desired_tasks);
+    let job = service.job?;
+    let wanted = service.desired_tasks;
     if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
         return None;
     }
-    let (name, failed) = (service.spec.name.to_string(), job.failed);
+    let name = service.spec.name.to_string();
+    let failed = job.failed;
     Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted }) })
 }
 

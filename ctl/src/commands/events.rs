@@ -153,7 +153,8 @@ impl EventFilter {
                 _ => return Err(EventsError::UnknownFilter(key.clone())),
             };
             if !known.contains(&value.as_str()) {
-                let (key, value) = (key.clone(), value.clone());
+                let key = key.clone();
+                let value = value.clone();
                 return Err(EventsError::UnknownValue { key, value, known });
             }
             values.push(value.clone());
@@ -190,7 +191,8 @@ fn plain(event: &Event) -> String {
     let Event { at, kind, action, id, .. } = event;
     let attributes: Vec<_> =
         attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let (at, attributes) = (human::rfc3339_fixed(*at), attributes.join(", "));
+    let at = human::rfc3339_fixed(*at);
+    let attributes = attributes.join(", ");
     out::printable(&format!("{at} {kind} {action} {id} ({attributes})"))
 }
 
@@ -225,7 +227,8 @@ mod tests {
 
     #[test]
     fn span_includes_both_endpoints() {
-        let (hour, now) = (3_600_000_000_000, 1_795_206_672_000_000_000);
+        let hour = 3_600_000_000_000;
+        let now = 1_795_206_672_000_000_000;
         let span = Span { after: Some(0), since: Some(now - hour), until: Some(now) };
         for (at, has_begun, is_over) in [
             (now - hour - 1, false, false),

@@ -78,7 +78,8 @@ async fn seal(
 ) -> Result<(), Failure> {
     let recipients = recipients.iter().map(|one| -> &dyn Recipient { one });
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
-    let (mut done, mut has_objects) = (BTreeSet::new(), false);
+    let mut done = BTreeSet::new();
+    let mut has_objects = false;
     while let Some(rest) = names.get(done.len()..).filter(|rest| !rest.is_empty()) {
         for read in client.read_batch(rest).await? {
             if !done.insert(read.name.folded()) {
@@ -155,7 +156,8 @@ mod tests {
         let names = ["a/".repeat(49) + "bb", "a/".repeat(50) + "b", "\u{e4}/".repeat(341) + "b"];
         let mut bytes = Vec::new();
         for name in &names {
-            let (name, value) = (SecretName::parse(name).unwrap(), Plaintext::sample("x"));
+            let name = SecretName::parse(name).unwrap();
+            let value = Plaintext::sample("x");
             append(&mut bytes, &ReadSecret { name, version_index: 0, value, is_object: false })
                 .unwrap();
         }

@@ -25,7 +25,8 @@ pub(super) async fn find<T>(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<T, CallError>,
 ) -> (Vec<T>, Vec<CallError>) {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     for reference in references {
         match call(reference.as_str()).await {
             Ok(one) => found.push(one),

@@ -32,7 +32,8 @@ pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
 }
 
 async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
-    let (mut progress, mut total) = (ProgressLine::on_stdout(), 1);
+    let mut progress = ProgressLine::on_stdout();
+    let mut total = 1;
     let mut changes = client.watch_keys().await?;
     while !is_finished(&status) {
         total = status.values_left.max(total);

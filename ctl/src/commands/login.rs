@@ -200,7 +200,8 @@ async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSe
     let login_client = LoginClient { context, root, session: &session };
     let ManagerResponse { answer: asked, addr, .. } = login_client.challenge(None).await?;
     let message = coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
-    let (ssh_signature, code) = (ssh::sign(&context.ssh_key, &message)?, code.to_owned());
+    let ssh_signature = ssh::sign(&context.ssh_key, &message)?;
+    let code = code.to_owned();
     let request =
         LoginRequest { challenge: asked.challenge, ssh_signature, code, ..LoginRequest::default() };
     let answered = login_client.log_in(Some(addr), request).await;
@@ -218,7 +219,8 @@ async fn by_oidc(
     let login_client = LoginClient { context, root, session: &session };
     let asked = login_client.challenge(context.provider.clone()).await?;
     let issuer = asked.answer.provider.ok_or(LoginError::NoOidc)?;
-    let (jwt, code) = (oidc::id_token(&issuer, &digest, port).await?, code.to_owned());
+    let jwt = oidc::id_token(&issuer, &digest, port).await?;
+    let code = code.to_owned();
     let provider = Some(issuer.name);
     let request = LoginRequest { jwt, provider: provider.clone(), code, ..LoginRequest::default() };
     let answered = login_client.log_in(Some(asked.addr), request).await?;

@@ -28,7 +28,8 @@ pub(crate) fn write(directory: &Path) -> Result<(), Failure> {
 fn commands() -> Vec<Command> {
     let mut root = args::command().disable_help_subcommand(true);
     root.build();
-    let (mut all, mut open) = (Vec::new(), vec![root]);
+    let mut all = Vec::new();
+    let mut open = vec![root];
     while let Some(command) = open.pop() {
         open.extend(command.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
         all.push(command);

@@ -85,7 +85,8 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     }
     let (secrets, fields): (Vec<_>, Vec<_>) =
         secrets.iter().map(|typed| parse_selection(typed)).collect::<Result<_, _>>()?;
-    let (client, mut all) = (Client::connect(host).await?, Vec::new());
+    let client = Client::connect(host).await?;
+    let mut all = Vec::new();
     for names in &args.prefixes {
         all.extend(prefix::variables(&client, names).await?);
     }

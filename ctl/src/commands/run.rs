@@ -93,8 +93,9 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
 /// Forwards the command's output, and stops the command when this process receives a signal.
 async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
     let mut lines = client.logs(id, true, None, 0).await?;
-    let (mut changes, mut printed_lines, mut obstacle) =
-        (client.watch_service(id).await?, 0, String::new());
+    let mut changes = client.watch_service(id).await?;
+    let mut printed_lines = 0;
+    let mut obstacle = String::new();
     let mut is_stopped = false;
     loop {
         tokio::select! {

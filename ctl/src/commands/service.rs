@@ -69,7 +69,8 @@ pub(crate) fn show(
 }
 
 fn row(service: &Service) -> Row {
-    let (command_line, mode) = (command_line(&service.spec), service.spec.mode.word());
+    let command_line = command_line(&service.spec);
+    let mode = service.spec.mode.word();
     let labels = service.spec.labels.as_map();
     let cells = vec![
         short_id(&service.id),

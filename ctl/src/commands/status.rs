@@ -197,8 +197,8 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
         ),
     ];
     if let Some(settings) = &status.settings {
-        let (expiry, history) =
-            (approximate(settings.cert_expiry_secs()), settings.task_history_limit());
+        let expiry = approximate(settings.cert_expiry_secs());
+        let history = settings.task_history_limit();
         let kept = coffer_core::time::format_duration(settings.keep_deleted_secs());
         lines.push((
             "Settings",
@@ -236,7 +236,8 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
             0 => "on next change".to_owned(),
             at => format!("in {}", approximate(at.saturating_sub(now))),
         };
-        let (succeeded, failed) = (ago(one.succeeded_at), ago(one.failed_at));
+        let succeeded = ago(one.succeeded_at);
+        let failed = ago(one.failed_at);
         let why = out::printable(&one.failure);
         vec![one.name.clone(), succeeded, one.failures.to_string(), next, failed, why]
     }));
@@ -482,7 +483,8 @@ mod tests {
 
     #[test]
     fn warnings_are_shown_with_hints() {
-        let (text, hint) = ("it burns".to_owned(), "put it out".to_owned());
+        let text = "it burns".to_owned();
+        let hint = "put it out".to_owned();
         let text =
             screen(&status(vec![Warning { text, hint, urgent: true, id: String::new() }]), 0);
         assert!(text.ends_with("\n!! it burns\n   put it out\n"), "{text}");

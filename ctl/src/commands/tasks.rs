@@ -66,7 +66,8 @@ pub(crate) async fn list(
     parse_filters(&filter.filters, FILTERS)?;
     let client = Client::connect(host).await?;
     let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
-    let (mut rows, mut errors) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut errors = Vec::new();
     let now = clock::now_ns();
     // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
@@ -130,7 +131,8 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     if service.obstacle.is_empty() || spec.is_global() {
         return Vec::new();
     }
-    let (mut seen, mut taken) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut taken = BTreeSet::new();
     for task in tasks {
         let is_newest = seen.insert(task.slot);
         let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.current());
@@ -300,7 +302,8 @@ mod tests {
     #[test]
     fn unschedulable_slot_shows_full_reason() {
         let why = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
-        let (shutdown, running) = (TaskState::Shutdown, TaskState::Running);
+        let shutdown = TaskState::Shutdown;
+        let running = TaskState::Running;
         let mut all = vec![
             task("a", 1, running, running, 90),
             task("b", 2, shutdown, shutdown, 80),

@@ -100,7 +100,8 @@ fn row(token: Token, now_ns: i64) -> Row {
         Some(max) => format!("{}/{max}", token.uses),
     };
     let [expires, created] = times(&token, now_ns);
-    let (role, status) = (token.role().word().to_owned(), token.status().word().to_owned());
+    let role = token.role().word().to_owned();
+    let status = token.status().word().to_owned();
     let cells = vec![token.id, role, status, uses, expires, created];
     Row { cells, labels: Labels::new(), mark: "" }
 }
@@ -127,8 +128,11 @@ mod tests {
     use super::*;
 
     fn token(expires_at: Option<i64>, uses_max: Option<u32>) -> Token {
-        let (role, status) = (NodeRole::Manager.into(), TokenStatus::Valid.into());
-        let (id, created_at, uses) = ("t".into(), 0, 1);
+        let role = NodeRole::Manager.into();
+        let status = TokenStatus::Valid.into();
+        let id = "t".into();
+        let created_at = 0;
+        let uses = 1;
         Token { id, role, status, created_at, expires_at, uses, uses_max }
     }
 

@@ -162,7 +162,8 @@ fn print_driver_hint(statuses: &[VolumeStatus]) {
 }
 
 fn row(volume: &Service) -> Row {
-    let (spec, labels) = (&volume.spec, volume.spec.labels.as_map());
+    let spec = &volume.spec;
+    let labels = volume.spec.labels.as_map();
     let names = |class| {
         let names = spec.task.files_of(class).map(|grant| match &grant.field {
             Some(field) => format!("{} (field {field})", grant.name),
@@ -172,7 +173,8 @@ fn row(volume: &Service) -> Row {
     };
     // A task on a node that is down counts as running but not as desired, so `running` can exceed
     // `desired`. Always show the smaller number first.
-    let (running, desired) = (volume.running_tasks, volume.desired_tasks);
+    let running = volume.running_tasks;
+    let desired = volume.desired_tasks;
     let cells = vec![
         spec.name.to_string(),
         names(Class::Secret),

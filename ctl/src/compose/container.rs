@@ -156,7 +156,8 @@ pub(super) fn read(
 /// Parses a tmpfs mount such as `/cache:size=64m,mode=1777`.
 fn parse_tmpfs(text: &str) -> Option<Mount> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    let (mut bytes, mut mode) = (0, 0);
+    let mut bytes = 0;
+    let mut mode = 0;
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=')? {
             ("size", size) => bytes = parse_bytes(size).ok()?,
@@ -200,7 +201,9 @@ pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), Co
         });
         let memory = map(&limits, "memory", |memory| memory.bytes());
         let pids = map(&limits, "pids", |pids| pids.number());
-        let (nano_cpus, memory, pids) = (cpus?, memory?, pids?);
+        let nano_cpus = cpus?;
+        let memory = memory?;
+        let pids = pids?;
         Ok(Limits {
             nano_cpus: nano_cpus.unwrap_or(0),
             memory_bytes: memory.unwrap_or(0),
@@ -254,7 +257,8 @@ fn short_mount(node: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, 
         [source, target, mode] => (source, target, mode),
         _ => return Err(node.type_error("[SOURCE:]TARGET[:MODE]")),
     };
-    let (mut is_read_only, mut skips_copy) = (false, false);
+    let mut is_read_only = false;
+    let mut skips_copy = false;
     for word in mode.split(',') {
         match word {
             "ro" => is_read_only = true,
@@ -348,7 +352,8 @@ fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, Co
             map(node, name, |one| one.text()).map(|text| text.unwrap_or_else(|| other.to_owned()))
         };
         has_mesh = text("mode", "ingress")? == "ingress";
-        let (published, protocol) = (text("published", "0")?, text("protocol", "tcp")?);
+        let published = text("published", "0")?;
+        let protocol = text("protocol", "tcp")?;
         format!("{published}:{}/{protocol}", text("target", "")?)
     } else {
         node.text()?

@@ -64,7 +64,8 @@ impl Networks {
         // Sort the networks, so that merely reordering them in the file does not change the spec
         // and restart every task.
         joined.sort();
-        let (mut network, mut attachments) = (Network::default(), Vec::new());
+        let mut network = Network::default();
+        let mut attachments = Vec::new();
         for (known, mut aliases) in joined {
             let name = self.0.get(&known).ok_or_else(|| {
                 service.refused(format_args!("network {known} is not defined in the file"))

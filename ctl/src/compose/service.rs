@@ -160,8 +160,8 @@ fn read_start(
         let reserved = resources.and_then(|resources| resources.member("reservations"));
         let of_images = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
         if let Some(member) = of_images {
-            let (path, instead) =
-                (member.path().to_owned(), "it only applies to services with an image");
+            let path = member.path().to_owned();
+            let instead = "it only applies to services with an image";
             return Err(ComposeError::Unsupported { path, instead });
         }
         let ignored = |one: YamlNode<'_>| {

@@ -72,7 +72,8 @@ impl<'a> Variables<'a> {
     }
 
     fn filled(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
-        let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
+        let mut filled = String::with_capacity(text.len());
+        let mut rest = text;
         while let Some((before, behind)) = rest.split_once('$') {
             filled.push_str(before);
             rest = match behind.chars().next() {

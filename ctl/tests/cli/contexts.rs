@@ -38,7 +38,8 @@ impl User {
 fn precedence_is_flags_then_environment_then_current_context() {
     let user = User::new();
     assert_eq!(user.run_line("context use prod"), printed("prod\n"));
-    let (host, context) = (("COFFER_HOST", "unix:///env"), ("COFFER_CONTEXT", "test"));
+    let host = ("COFFER_HOST", "unix:///env");
+    let context = ("COFFER_CONTEXT", "test");
     for (variables, line, expected) in [
         (&[][..], "context env", "tcp://prod:2376"),
         (&[("COFFER_HOST", ""), ("COFFER_CONTEXT", "")], "context env", "tcp://prod:2376"),

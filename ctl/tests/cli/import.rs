@@ -20,7 +20,8 @@ type Page = (&'static str, u16, &'static str);
 type RequestLog = Arc<Mutex<Vec<String>>>;
 
 fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &RequestLog) {
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
         head.push(byte[0]);
     }
@@ -55,7 +56,8 @@ fn one_failed(lines: &str) -> Run {
 
 #[test]
 fn env_import_creates_secrets_and_reports_skips() {
-    let (fake, scratch) = (Fake::start(), Scratch::new());
+    let fake = Fake::start();
+    let scratch = Scratch::new();
     let text =
         b"DB=one\nexport KEY=\"a\\nb\" # c\nEMPTY=\nURL=x-$HOST\n_BAD=hunter2\nDB='two'\nHOME\n";
     let file = scratch.file(".env", text).display().to_string();
@@ -113,7 +115,8 @@ fn dry_run_prints_notice() {
 
 #[test]
 fn dir_import_creates_one_secret_per_file() {
-    let (fake, scratch) = (Fake::start(), Scratch::new());
+    let fake = Fake::start();
+    let scratch = Scratch::new();
     for (name, text) in [("key", "a"), ("echoed", "b\n"), (".hidden", "c"), ("none", "")] {
         scratch.file(name, text.as_bytes());
     }
@@ -177,7 +180,9 @@ const SWARM: &[Page] = &[
 
 #[test]
 fn docker_dry_run_sends_only_get_requests() {
-    let (fake, scratch, asked) = (Fake::start(), Scratch::new(), RequestLog::default());
+    let fake = Fake::start();
+    let scratch = Scratch::new();
+    let asked = RequestLog::default();
     let listener = UnixListener::bind(scratch.path("docker.sock")).unwrap();
     let noted = Arc::clone(&asked);
     thread::spawn(move || {

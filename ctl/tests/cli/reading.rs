@@ -25,7 +25,8 @@ fn mode(path: &Path) -> u32 {
 
 #[test]
 fn read_writes_exact_bytes_to_pipe_or_private_file() {
-    let (fake, scratch) = (fake_with(&[("a", b"one")]), Scratch::new());
+    let fake = fake_with(&[("a", b"one")]);
+    let scratch = Scratch::new();
     fake.stdout_of(&["secret", "rotate", "a", "-"], b"two\0");
     assert_eq!(fake.stdout_of(&["secret", "read", "a"], b""), "two\0");
     let file = scratch.file("open", b"a longer text that everybody may read");
@@ -43,7 +44,8 @@ fn read_writes_exact_bytes_to_pipe_or_private_file() {
 fn read_to_terminal_requires_show() {
     let fake = fake_with(&[("a", b"horse\x1b[2J")]);
     let screen = |flag: &str| {
-        let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
+        let coffer = env!("CARGO_BIN_EXE_coffer");
+        let socket = fake.socket();
         let line = format!("'{coffer}' -H 'unix://{}' secret read a {flag}", socket.display());
         let mut script = Command::new("script");
         script.env("NO_COLOR", "1");
@@ -83,7 +85,8 @@ fn edit_file_is_removed_after_sigquit() {
 #[test]
 fn conflicting_secret_edit_is_discarded() {
     let fake = fake_with(&[("a", b"one")]);
-    let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
+    let coffer = env!("CARGO_BIN_EXE_coffer");
+    let socket = fake.socket();
     let other =
         format!("printf other | '{coffer}' -H 'unix://{}' secret rotate a -", socket.display());
     let run = edit(&fake, &format!("{other} >/dev/null && printf mine >\"$1\" && echo"));
@@ -119,16 +122,20 @@ fn exec_sets_variables_and_forwards_exit_code() {
 fn export_round_trips_through_age_tar_and_import() {
     let large = vec![7; 70_000];
     let values: [(&str, &[u8]); 3] = [("s-a", b"1"), ("s-b", &[0xff; 512]), ("s-c", &large)];
-    let (fake, scratch) = (fake_with(&values), Scratch::new());
+    let fake = fake_with(&values);
+    let scratch = Scratch::new();
     fake.stdout_of(&["secret", "create", "other", "-"], b"x");
-    let (identity, file) = (age::x25519::Identity::generate(), scratch.path("export"));
-    let (recipient, path) = (identity.to_public().to_string(), file.to_str().unwrap());
+    let identity = age::x25519::Identity::generate();
+    let file = scratch.path("export");
+    let recipient = identity.to_public().to_string();
+    let path = file.to_str().unwrap();
     let said = fake.stdout_of(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
     assert_eq!((said, mode(&file)), (format!("Exported 3 secrets to {path}.\n"), 0o600));
     let sealed = age::Decryptor::new(fs::File::open(&file).unwrap()).unwrap();
     let (mut archive, key): (_, &dyn age::Identity) = (Vec::new(), &identity);
     sealed.decrypt([key].into_iter()).unwrap().read_to_end(&mut archive).unwrap();
-    let (folder, mut tar) = (scratch.path("opened"), Command::new("tar"));
+    let folder = scratch.path("opened");
+    let mut tar = Command::new("tar");
     fs::create_dir(&folder).unwrap();
     tar.arg("-xC").arg(&folder);
     assert_eq!(run(tar, &archive), printed(""));
@@ -141,9 +148,11 @@ fn export_round_trips_through_age_tar_and_import() {
 
 #[test]
 fn failed_export_creates_and_overwrites_nothing() {
-    let (fake, scratch) = (fake_with(&[("a", b"1"), ("b", b"2")]), Scratch::new());
+    let fake = fake_with(&[("a", b"1"), ("b", b"2")]);
+    let scratch = Scratch::new();
     let recipient = age::x25519::Identity::generate().to_public().to_string();
-    let (new, old) = (scratch.path("new"), scratch.file("old", b"old"));
+    let new = scratch.path("new");
+    let old = scratch.file("old", b"old");
     for (recipient, file, names, text) in [
         (recipient.as_str(), &new, &["a", "b", "none"][..], "secret none not found"),
         (&recipient, &new, &["a", "A"], "secret a is listed more than once"),

@@ -91,7 +91,8 @@ fn time_range_filters_events_and_warns_about_gaps() {
     let shown = |since: &str, more: &[&str]| {
         fake.run(&[&["events", "--format", "{{.Index}}", "--since", since], more].concat(), b"")
     };
-    let (second, third) = ("2020-09-13T12:27:40Z", "2020-09-13T12:28:40Z");
+    let second = "2020-09-13T12:27:40Z";
+    let third = "2020-09-13T12:28:40Z";
     assert_eq!(shown(second, &["--no-follow"]), printed("2\n3\n4\n"));
     assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
     assert_eq!(shown("1d", &["--until", "0s"]), printed(""));

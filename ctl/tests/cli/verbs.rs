@@ -205,7 +205,8 @@ fn secret_in_environment_defaults_to_restart_on_rotation() {
 
 #[test]
 fn env_flags_override_env_files() {
-    let (fake, scratch) = (Fake::start(), Scratch::new());
+    let fake = Fake::start();
+    let scratch = Scratch::new();
     let text = "\u{feff}# A comment\n\n  A=1\nB=\"two # \" \nC=3\nHOME\nNOT_SET_ANYWHERE\n";
     let file = scratch.file("env", text.as_bytes());
     let create = |name, file: &Path| {
@@ -352,7 +353,8 @@ fn service_can_be_updated_scaled_and_rolled_back() {
     let run = fake.run(&[&update[..], &more, &command].concat(), b"");
     assert_eq!(run, printed("web\n"));
     let changed = spec();
-    let (env, command) = (vec!["B=3".to_owned()], vec!["sleep".to_owned(), "1".to_owned()]);
+    let env = vec!["B=3".to_owned()];
+    let command = vec!["sleep".to_owned(), "1".to_owned()];
     assert_eq!((changed.env, changed.command, changed.forced), (env, command, 1));
     assert_eq!((changed.grants[0].target.as_str(), changed.constraints.len()), ("pw", 0));
     let rules = changed.update.unwrap();

@@ -11,7 +11,8 @@ const STALE_ADVICE: &str = "; use --stale to read this manager's local copy";
 
 /// Runs a command in a terminal and returns whether it prints `text` before exiting.
 fn prints_on_terminal(fake: &Fake, args: &str, text: &str) -> bool {
-    let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
+    let coffer = env!("CARGO_BIN_EXE_coffer");
+    let socket = fake.socket();
     let line = format!("'{coffer}' -H 'unix://{}' {args}", socket.display());
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).stdout(Stdio::piped());

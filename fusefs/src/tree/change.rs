@@ -46,7 +46,10 @@ impl Tree {
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
         let set = self.revision_of(id, &files);
-        let (changes, previous, admitted, leaves) = (0, None, None, BTreeSet::new());
+        let changes = 0;
+        let previous = None;
+        let admitted = None;
+        let leaves = BTreeSet::new();
         let summary = OnceLock::new();
         let published = Subtree { top, events, changes, set, previous, admitted, leaves, summary };
         self.subtrees.insert(id, published);
@@ -164,7 +167,8 @@ impl Tree {
     fn show(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
         let Some(subtree) = self.subtrees.get_mut(&id) else { return Vec::new() };
         subtree.summary.take();
-        let (top, set) = (subtree.top, subtree.set);
+        let top = subtree.top;
+        let set = subtree.set;
         let mut changed = Vec::new();
         let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
         self.fill(top, id, LeafLocation::Top, all(), &mut changed);

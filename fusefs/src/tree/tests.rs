@@ -224,7 +224,8 @@ fn removing_a_secret_revokes_open_descriptors() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let directory = top(&tree, id(1));
-    let (a, b) = (at(&tree, directory, "a").unwrap(), at(&tree, directory, "b").unwrap());
+    let a = at(&tree, directory, "a").unwrap();
+    let b = at(&tree, directory, "b").unwrap();
     tree.open(a).unwrap();
     tree.open(b).unwrap();
     let change = tree.replace(id(1), vec![file("b", "s2", 1, b"two")]).unwrap();
@@ -270,7 +271,8 @@ fn revoking_one_version_keeps_the_others() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s1", 2, b"two")]).unwrap();
     let directory = top(&tree, id(1));
-    let (a, b) = (at(&tree, directory, "a").unwrap(), at(&tree, directory, "b").unwrap());
+    let a = at(&tree, directory, "a").unwrap();
+    let b = at(&tree, directory, "b").unwrap();
     tree.open(a).unwrap();
     tree.revoke(id(1), "s1", 1);
     assert_eq!(bytes(&tree, a), Err(FsError::Revoked));

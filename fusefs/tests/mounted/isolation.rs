@@ -65,7 +65,8 @@ impl Drop for Namespace {
 fn only_admitted_and_nested_namespaces_can_open_files() {
     needs_mounts();
     let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let (inside, elsewhere) = (Namespace::new(), Namespace::new());
+    let inside = Namespace::new();
+    let elsewhere = Namespace::new();
     published.system.admit(published.id, PidNamespace::of(inside.init).unwrap()).unwrap();
     let path = published.path("token");
     let path = path.to_str().unwrap();
@@ -87,7 +88,8 @@ fn only_admitted_and_nested_namespaces_can_open_files() {
 
     let outcomes: Vec<OpenOutcome> =
         published.recorder.records().iter().map(|record| record.outcome).collect();
-    let (yes, no) = (OpenOutcome::Admitted, OpenOutcome::Outsider);
+    let yes = OpenOutcome::Admitted;
+    let no = OpenOutcome::Outsider;
     assert_eq!(outcomes, [yes, yes, yes, no, no, no]);
 }
 
@@ -325,7 +327,8 @@ fn exclusive_superblock_denies_other_users_including_root() {
         let listed = fs::read_dir(place).map_err(|fault| errno(&fault)).map(Iterator::count);
         (root, mine, cat("12345", "1").stdout, listed, fs::read(&path).is_err())
     });
-    let (root, list) = (Err(Errno::ACCESS), Err(Errno::ACCESS));
+    let root = Err(Errno::ACCESS);
+    let list = Err(Errno::ACCESS);
     assert_eq!(read, (root, b"sesame".to_vec(), vec![], list, true));
     let mut next = file("token", 2, b"open");
     (next.uid, next.gid, next.mode) = (alone.uid, alone.gid, 0o400);

@@ -62,7 +62,8 @@ fn ram_files_rotate_atomically_during_reads() {
     let files = RamFiles::publish(&both(1)).unwrap();
     let tree = files.tree().unwrap();
     let held = fs::File::open(path_in(&tree, "a")).unwrap();
-    let (is_over, reads) = (AtomicBool::new(false), AtomicU32::new(0));
+    let is_over = AtomicBool::new(false);
+    let reads = AtomicU32::new(0);
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

@@ -203,7 +203,8 @@ fn revocation_immediately_fails_open_descriptors() {
     needs_mounts();
     let published = MountedSubtree::with(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
     let open = |name| fs::File::open(published.path(name)).unwrap();
-    let (a, b) = (open("a"), open("b"));
+    let a = open("a");
+    let b = open("b");
     let first = |of: &fs::File| of.read_at(&mut [0; 9], 0).map_err(|fault| errno(&fault));
     published.system.replace(published.id, vec![file("b", 1, b"two")]).unwrap();
     assert_eq!(first(&a), Err(Errno::ACCESS));

@@ -309,9 +309,11 @@ fn system_calls_behave_as_on_tmpfs() {
         TestRunner::new(Config { cases: 400, failure_persistence: None, ..Config::default() }).run(
             &calls(),
             |calls| {
-                let (mut ours, mut theirs) = (again(&published.tree), again(&plain));
+                let mut ours = again(&published.tree);
+                let mut theirs = again(&plain);
                 for call in &calls {
-                    let (given, expected) = (ours.call(call), theirs.call(call));
+                    let given = ours.call(call);
+                    let expected = theirs.call(call);
                     // Before Linux 6.6, tmpfs does not support user attributes, so it cannot serve
                     // as the reference.
                     let expected = match (call, expected) {

@@ -36,7 +36,8 @@ fn signatures_verify_and_digests_match_certificates() {
     let (x, y) = p384.der_bytes()[1..].split_at(48);
     let point = json!({"kty": "EC", "crv": "P-384", "x": encode_url(x), "y": encode_url(y)});
     let okp = json!({"kty": "OKP", "crv": "Ed25519", "x": encode_url(ed.der_bytes())});
-    let (random, kind) = (SystemRandom::new(), &ECDSA_P384_SHA384_FIXED_SIGNING);
+    let random = SystemRandom::new();
+    let kind = &ECDSA_P384_SHA384_FIXED_SIGNING;
     let fixed = EcdsaKeyPair::from_pkcs8(kind, p384.serialized_der(), &random).unwrap();
     let by_rsa =
         |start| request("RS256", &rsa(&big.der_bytes()[start..265]), |it| big.sign(it).unwrap());

@@ -36,7 +36,8 @@ fn sign_request_matches_swarm_format() {
 
 #[test]
 fn valid_certificate_is_accepted() {
-    let (root, key) = (Root::new(), new_key().public_key());
+    let root = Root::new();
+    let key = new_key().public_key();
     let leaf = root.leaf(&plan(Role::Manager), &key);
     let taken =
         parse_response(response(&leaf).as_bytes(), &REQUESTED, &key, &root.pem, NOW).unwrap();
@@ -46,7 +47,8 @@ fn valid_certificate_is_accepted() {
 
 #[test]
 fn mismatched_certificate_is_rejected() {
-    let (root, key) = (Root::new(), new_key().public_key());
+    let root = Root::new();
+    let key = new_key().public_key();
     let issue = |plan: &LeafPlan<'_>| root.leaf(plan, &key);
     let of = |role| plan(role);
     let forge = |change: fn(&mut CertificateParams)| {
@@ -103,7 +105,8 @@ fn mismatched_certificate_is_rejected() {
 
 #[test]
 fn response_without_certificate_gives_specific_error() {
-    let (root, key) = (Root::new(), new_key().public_key());
+    let root = Root::new();
+    let key = new_key().public_key();
     let leaf = fixture::to_pem(&root.leaf(&plan(Role::Manager), &key));
     let of =
         |certificate: &str| json!({ "success": true, "result": { "certificate": certificate } });
@@ -130,7 +133,8 @@ fn response_without_certificate_gives_specific_error() {
 
 #[test]
 fn external_cross_certificate_is_validated() {
-    let (old, key) = (Root::new(), new_key());
+    let old = Root::new();
+    let key = new_key();
     let plan =
         RootPlan { cluster: CLUSTER, generation: 2, now_secs: NOW, serial: [9; SERIAL_BYTES] };
     let new = issue_printable_root(&plan, &key).unwrap();

@@ -100,7 +100,8 @@ fn subject_requires_each_attribute_exactly_once() {
 // Covers cases C14, C31, C32 in docs/attacks.md.
 #[test]
 fn subject_ids_must_be_lowercase_alphanumeric() {
-    let (subject, id) = (Err(IdentityError::Subject), Err(IdentityError::Id));
+    let subject = Err(IdentityError::Subject);
+    let id = Err(IdentityError::Id);
     assert_verification(&[
         ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), id),
         ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), id),
@@ -447,7 +448,8 @@ fn cross_certificates_bridge_missed_rotations() {
     let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::of(generation, NOW));
     let [first, second, third] = &roots;
     let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
-    let (by_second, by_first) = (third.crossed_by(second, NOW), second.crossed_by(first, NOW));
+    let by_second = third.crossed_by(second, NOW);
+    let by_first = second.crossed_by(first, NOW);
     let verify_with =
         |chain: &[&[u8]], root: &Root| verify_chain(chain, &root.pem, NOW).map(|_| ());
     let both: [&[u8]; 3] = [&leaf, &by_second, &by_first];
@@ -477,7 +479,8 @@ fn cross_certificates_bridge_missed_rotations() {
 // Covers case 19 in docs/attacks.md.
 #[test]
 fn intermediate_must_be_a_ca_and_the_actual_signer() {
-    let (old, new) = (Root::of(1, NOW), Root::of(2, NOW));
+    let old = Root::of(1, NOW);
+    let new = Root::of(2, NOW);
     let leaf = new.leaf(&plan(Role::Manager), &new_key().public_key());
     let link = new.crossed_by(&old, NOW);
     verify_chain(&[&leaf, &link], &old.pem, NOW).unwrap();

@@ -50,7 +50,8 @@ fn valid_root_is_accepted_with_or_without_key() {
     let (root, key) = generate_root(|_| {});
     let current = Root::new();
     let taken = |key_pem| {
-        let (certificate_pem, current_pem) = (root.as_str(), current.pem.as_str());
+        let certificate_pem = root.as_str();
+        let current_pem = current.pem.as_str();
         let wanted = Import { certificate_pem, key_pem, current_pem, now_secs: NOW };
         import(&wanted, &SystemRandom::new()).unwrap()
     };
@@ -126,7 +127,8 @@ fn each_root_defect_has_a_specific_error() {
 
 #[test]
 fn openssl_root_is_accepted() {
-    let (root, other) = (include_str!("../../vectors/root-openssl.pem"), Root::new());
+    let root = include_str!("../../vectors/root-openssl.pem");
+    let other = Root::new();
     assert_eq!(refused(root, None, &other, NOW), "");
 }
 
@@ -144,9 +146,11 @@ const OTHERS: [(&str, &str); 2] = [
 
 #[test]
 fn p384_and_rsa_roots_can_issue_and_cross_sign() {
-    let (current, random) = (Root::new(), SystemRandom::new());
+    let current = Root::new();
+    let random = SystemRandom::new();
     for (pem, key_pem) in OTHERS {
-        let (certificate_pem, current_pem) = (pem, current.pem.as_str());
+        let certificate_pem = pem;
+        let current_pem = current.pem.as_str();
         let wanted = Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
         let document = import(&wanted, &random).unwrap().expect("a key was supplied");
         let key = SigningKey::parse(document.expose(), &random).unwrap();
@@ -165,8 +169,8 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
         };
         let forth = link(pem, current_pem, &current.key);
         verify_chain(&[&leaf, &forth], current_pem, NOW).unwrap();
-        let (old_leaf, back) =
-            (current.leaf(&plan(Role::Worker), &node), link(current_pem, pem, &key));
+        let old_leaf = current.leaf(&plan(Role::Worker), &node);
+        let back = link(current_pem, pem, &key);
         verify_chain(&[&old_leaf, &back], pem, NOW).unwrap();
         issue_crl(&CrlPlan { now_secs: NOW, number: 1, revoked: &[] }, pem, &key).unwrap();
     }

@@ -13,7 +13,8 @@ pub(crate) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
 /// Counts the object members in valid JSON text, where each colon outside a string marks exactly
 /// one member.
 fn members_written(json: &[u8]) -> usize {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     let colons = json.iter().filter(|byte| {
         is_in_string ^= **byte == b'"' && !is_escaped;
         is_escaped = **byte == b'\\' && !is_escaped;

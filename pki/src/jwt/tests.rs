@@ -102,7 +102,8 @@ fn rs256_and_es256_tokens_verify_unless_modified() {
 #[test]
 fn malformed_tokens_are_rejected() {
     let signer = Signer::new();
-    let (good, header) = (signer.sign(json!({}), json!({})), r#"{"alg":"ES256","kid":"ec"}"#);
+    let good = signer.sign(json!({}), json!({}));
+    let header = r#"{"alg":"ES256","kid":"ec"}"#;
     let claims = r#"{"iss":"https://ci","aud":"coffer:c","exp":1800000300}"#;
     assert_eq!(verified(&signer.sign_text(header, claims), &signer.keys()), Ok(()));
     for (case, token) in [
@@ -155,7 +156,8 @@ fn each_header_check_is_enforced() {
 
 #[test]
 fn embedded_keys_and_algorithm_confusion_are_rejected() {
-    let (signer, forger) = (Signer::new(), Signer::new());
+    let signer = Signer::new();
+    let forger = Signer::new();
     let brought = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
     assert_eq!(verified(&brought, &signer.keys()), Err(JwtError::Signature));
     let token = forger.sign(json!({"alg": "HS256", "kid": "rsa"}), json!({}));
@@ -167,7 +169,8 @@ fn embedded_keys_and_algorithm_confusion_are_rejected() {
 
 #[test]
 fn each_claim_check_is_enforced() {
-    let (signer, own) = (Signer::new(), || "coffer:c".to_owned());
+    let signer = Signer::new();
+    let own = || "coffer:c".to_owned();
     for (claims, expected) in [
         (json!({"iss": "https://ci/"}), Err(JwtError::Issuer)),
         (json!({"iss": "https://CI"}), Err(JwtError::Issuer)),
@@ -201,13 +204,14 @@ fn each_claim_check_is_enforced() {
 
 #[test]
 fn id_token_nonce_must_match_the_session_key() {
-    let (signer, [own, other]) = (Signer::new(), [1, 2].map(|n| KeyDigest::from_bytes([n; 32])));
+    let signer = Signer::new();
+    let [own, other] = [1, 2].map(|n| KeyDigest::from_bytes([n; 32]));
     for (said, expected) in
         [(Some(&own), Ok(())), (Some(&other), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
     {
         let token = signer.sign(json!({}), json!({"nonce": said.map(nonce)}));
-        let (jwt, for_own) =
-            (Jwt::parse(&token).unwrap(), ExpectedClaims { nonce: Some(&own), ..EXPECTED });
+        let jwt = Jwt::parse(&token).unwrap();
+        let for_own = ExpectedClaims { nonce: Some(&own), ..EXPECTED };
         assert_eq!(jwt.verify(&signer.keys(), for_own, NOW).map(drop), expected);
     }
 }
@@ -245,7 +249,8 @@ fn untrusted_text_is_escaped_and_truncated() {
 
 #[test]
 fn other_audiences_must_all_be_accepted() {
-    let (signer, others) = (Signer::new(), ["vault", "b"].map(str::to_owned));
+    let signer = Signer::new();
+    let others = ["vault", "b"].map(str::to_owned);
     let expected = ExpectedClaims { other_audiences: &others, ..EXPECTED };
     for (claims, is_accepted) in [
         (json!({"aud": "coffer:c"}), true),

@@ -265,12 +265,19 @@ struct World {
 
 impl World {
     fn new(count: usize) -> Self {
-        let (trust, leaf) = (BTreeSet::from([OLD]), OLD);
-        let (cross_signer, asked_secs, ack) = (None, None, None);
+        let trust = BTreeSet::from([OLD]);
+        let leaf = OLD;
+        let cross_signer = None;
+        let asked_secs = None;
+        let ack = None;
         let node = Node { trust, leaf, cross_signer, seen_secs: NOW, asked_secs, ack };
-        let (denied, rotation) = (BTreeSet::new(), None);
+        let denied = BTreeSet::new();
+        let rotation = None;
         let nodes = vec![node; count];
-        let (steady, last_used, last_id, now_secs) = (OLD, OLD, 0, NOW);
+        let steady = OLD;
+        let last_used = OLD;
+        let last_id = 0;
+        let now_secs = NOW;
         Self { nodes, rotation, steady, cross_signer, last_used, last_id, denied, now_secs }
     }
 
@@ -301,7 +308,8 @@ impl World {
     /// Syncs a node with the current state. A node whose certificate is no longer trusted recovers
     /// and gets a new one.
     fn sync(&mut self, n: usize) {
-        let (steady, rotation) = (self.steady, self.rotation);
+        let steady = self.steady;
+        let rotation = self.rotation;
         let signer = rotation.map_or(steady, |rotation| rotation.signer());
         let trusts = |generation| {
             rotation.map_or(generation == steady, |rotation| rotation.trusts(generation))

@@ -57,8 +57,8 @@ fn modified_or_truncated_signature_is_rejected() {
 fn hardware_key_requires_user_presence() {
     let strings =
         |parts: &[&[u8]]| parts.iter().flat_map(|one| with_length(one)).collect::<Vec<_>>();
-    let (kind, pair) =
-        (b"sk-ssh-ed25519@openssh.com", Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap());
+    let kind = b"sk-ssh-ed25519@openssh.com";
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let key = strings(&[kind, pair.public_key().as_ref(), b"ssh:"]);
     for (flags, expected) in [(USER_PRESENT, Some(true)), (0, None)] {
         let token = [flags, 0, 0, 0, 9];

@@ -70,7 +70,8 @@ impl Root {
 
     /// Returns this root cross-signed by `issuer`, as DER.
     pub(crate) fn crossed_by(&self, issuer: &Self, now_secs: u64) -> Vec<u8> {
-        let (subject_pem, issuer_pem) = (&self.pem, &issuer.pem);
+        let subject_pem = &self.pem;
+        let issuer_pem = &issuer.pem;
         let plan = CrossPlan { subject_pem, issuer_pem, now_secs, serial: [5; SERIAL_BYTES] };
         only(&cross_sign(&plan, &issuer.key).unwrap())
     }

@@ -126,7 +126,8 @@ impl Chain {
 
     /// Returns the first and last second of the whole chain's validity, which must include now.
     pub(super) fn validity_at(&self, now_secs: u64) -> Result<(u64, u64), ChainError> {
-        let (mut first, mut last) = (0, u64::MAX);
+        let mut first = 0;
+        let mut last = u64::MAX;
         self.require(|_, ca| {
             (first, last) = (first.max(ca.validity.0), last.min(ca.validity.1));
             match (first.saturating_sub(now_secs), now_secs.saturating_sub(last)) {
@@ -240,7 +241,8 @@ impl Ca {
             return Err(CaError::Issuer);
         }
         let scheme = SignatureScheme::of(&parsed.signature).ok_or(CaError::Algorithm)?;
-        let (content, signature) = (parsed.tbs_certificate.as_ref(), &parsed.signature_value.data);
+        let content = parsed.tbs_certificate.as_ref();
+        let signature = &parsed.signature_value.data;
         let is_signed = encode::signed(content, &scheme.der(), signature) == der
             && self.verifier.signed(scheme, content, signature);
         if is_signed { Ok(()) } else { Err(CaError::Issuer) }

@@ -112,7 +112,8 @@ impl Csr {
         let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
             return Err(CsrError::Malformed);
         };
-        let (content, signature) = (&request.certification_request_info, &request.signature_value);
+        let content = &request.certification_request_info;
+        let signature = &request.signature_value;
         let (key, algorithm, is_signed) = match content.subject_pki.raw.strip_prefix(ED25519_PUBLIC)
         {
             Some(point) => {

@@ -154,7 +154,8 @@ impl<'r> Signer<'r> {
         key_pkcs8: &[u8],
         random: &'r dyn SecureRandom,
     ) -> Result<Self, SignError> {
-        let (chain, key) = (Chain::parse(chain_pem)?, SigningKey::parse(key_pkcs8, random)?);
+        let chain = Chain::parse(chain_pem)?;
+        let key = SigningKey::parse(key_pkcs8, random)?;
         if chain.first().verifier != key.authority_key() {
             return Err(SignError::KeyMismatch);
         }
@@ -191,7 +192,8 @@ impl<'r> Signer<'r> {
         // The other root and its signing CA will both be below this CA.
         self.chain.require_room(2)?;
         let other = Chain::parse(root_pem)?;
-        let (root, (_, root_last)) = (other.first(), other.validity_at(plan.now_secs)?);
+        let root = other.first();
+        let (_, root_last) = other.validity_at(plan.now_secs)?;
         let (first, last) = self.period(plan.now_secs, u64::MAX)?;
         self.sign(Draft {
             serial: plan.serial,
@@ -274,7 +276,8 @@ impl<'r> Signer<'r> {
 
     /// Returns a validity period that lies within the chain's.
     fn period(&self, now_secs: u64, ttl_secs: u64) -> Result<(u64, u64), SignError> {
-        let (wanted, limits) = (period(now_secs, ttl_secs), self.chain.validity_at(now_secs)?);
+        let wanted = period(now_secs, ttl_secs);
+        let limits = self.chain.validity_at(now_secs)?;
         Ok((wanted.0.max(limits.0), wanted.1.min(limits.1)))
     }
 

@@ -80,7 +80,8 @@ fn largest_request_fits_the_storage_limit() {
         expiry: None,
     });
     let stored = stored::CreateSecrets { class: 1, values: stored.collect() };
-    let (called, stored) = (called.encode_to_vec(), stored.encode_to_vec());
+    let called = called.encode_to_vec();
+    let stored = stored.encode_to_vec();
     let called = estimated_bytes(v1::CreateSecretsRequest::SHAPE, &called);
     let stored = estimated_bytes(stored::CreateSecrets::SHAPE, &stored);
     assert!(called < MESSAGE_MEMORY_BYTES_MAX, "{called}");

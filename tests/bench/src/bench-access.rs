@@ -60,10 +60,8 @@ struct Args {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let (cofferd, dir) = (
-        args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")),
-        std::path::absolute(&args.dir)?,
-    );
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let dir = std::path::absolute(&args.dir)?;
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
         let mut cells = [[0.0; 2]; 2];
@@ -104,7 +102,8 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
         channels.push(daemon.connect_as(FIRST_UID).await?);
     }
     let channels = || channels.iter().cloned().cycle().take(CLIENTS);
-    let (secs, server) = (Duration::from_secs_f64(secs), [daemon.pid()]);
+    let secs = Duration::from_secs_f64(secs);
+    let server = [daemon.pid()];
     let readers = channels().map(|channel| Reader::new(channel, &config));
     let read = load(readers.collect(), secs, &server, &[]).await?;
     let creators = channels()
@@ -127,7 +126,8 @@ fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
 async fn bind_all(daemon: &Daemon) -> Result<()> {
     let mut access = AccessClient::new(daemon.connect().await?);
     for role in ["developer", "operator"] {
-        let (subject, names) = ("local:coffer".to_owned(), "*".to_owned());
+        let subject = "local:coffer".to_owned();
+        let names = "*".to_owned();
         let binding = Some(v1::Binding { subject, role: role.to_owned(), names, until: 0 });
         access.revoke(RevokeRequest { binding }).await?;
     }
@@ -156,19 +156,22 @@ async fn bind(
 /// Times one access decision, including the lookup of the caller's identity. The calls cycle
 /// through all identities, and each asks for a name that only its last binding covers.
 fn decision_us() -> Result<f64> {
-    let (mut policy, node) = (Policy::empty(), NodeId::from_entropy([1; 17]));
+    let mut policy = Policy::empty();
+    let node = NodeId::from_entropy([1; 17]);
     for number in 0..IDENTITIES {
         let name = SubjectName::parse(&format!("person{number}"))?;
         let mut identity = Identity::new(ObjectId::LEAST, name.clone());
         identity.logins.insert(Login::User(node, FIRST_UID + number));
         policy.put_identity(identity);
         for binding in bindings_of(number) {
-            let (subject, names) = (name.clone(), Names::parse(&binding.names)?);
+            let subject = name.clone();
+            let names = Names::parse(&binding.names)?;
             policy.put_binding(Binding { subject, role: Role::Developer, names, until: FOREVER });
         }
     }
     let asked: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
-    let (start, count) = (Instant::now(), 1_000_000);
+    let start = Instant::now();
+    let count = 1_000_000;
     for (uid, name) in asked.iter().cycle().take(count) {
         let rights =
             black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
@@ -184,8 +187,8 @@ async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
     for prefix in (0..99).map(|n| format!("other{n}")).chain([OWN.to_owned()]) {
         Creator::new(daemon.connect().await?, prefix, 1_000, 64).create().await?;
     }
-    let (mut client, mut latencies) =
-        (SecretsClient::new(daemon.connect_as(FIRST_UID).await?), Latencies::default());
+    let mut client = SecretsClient::new(daemon.connect_as(FIRST_UID).await?);
+    let mut latencies = Latencies::default();
     for _ in 0..1_000 {
         let start = Instant::now();
         let listed = client.list(ListSecretsRequest::default()).await?.into_inner().values;

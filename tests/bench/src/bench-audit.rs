@@ -140,7 +140,8 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
             ..Actor::CLUSTER
         };
         let identity = format!("user-{}", drawn / SECRETS % IDENTITIES);
-        let (login, binding) = ("session 3fa2c1d0".to_owned(), "team developer shop-*".to_owned());
+        let login = "session 3fa2c1d0".to_owned();
+        let binding = "team developer shop-*".to_owned();
         let by = Attribution { identity, login, binding, ..Attribution::default() };
         let record = Record::new(start.plus(SPAN_NS / count * number), actor, Some(by));
         Record { index: 1_000 + number, touched: vec![secret(drawn % SECRETS)], ..record }

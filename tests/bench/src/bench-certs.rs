@@ -72,7 +72,8 @@ struct Signer {
 
 impl Client for Signer {
     async fn ask(&mut self) -> Result<(), Status> {
-        let (csr, names) = (self.csr.clone().into_bytes(), vec![self.name.clone()]);
+        let csr = self.csr.clone().into_bytes();
+        let names = vec![self.name.clone()];
         let request = SignCertRequest { profile: PROFILE.into(), csr, names, ..Default::default() };
         self.client.sign(request).await.map(drop)
     }
@@ -108,7 +109,8 @@ impl Bench {
     async fn start(args: Args) -> Result<Self, Failure> {
         let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
         let managers = Daemon::cluster(&program, &args.dir, 3).await?;
-        let (name, dns) = (PROFILE.into(), vec![format!(".{DOMAIN}")]);
+        let name = PROFILE.into();
+        let dns = vec![format!(".{DOMAIN}")];
         let profile = Some(CertProfile { name, dns, per_hour: 10_000, ..Default::default() });
         let mut profiles = CertProfilesClient::new(managers[0].connect().await?);
         profiles.put(PutCertProfileRequest { profile, expected: None }).await?;
@@ -220,7 +222,8 @@ impl Bench {
     /// Adds a row with the medians of each round's result, baseline and ratio.
     fn compare(&mut self, what: &str, rounds: &[(f64, f64)], target: &str) {
         let cell = |figure: fn(&(f64, f64)) -> f64| json!(median(rounds.iter().map(figure)));
-        let (result, baseline) = (cell(|round| round.0), cell(|round| round.1));
+        let result = cell(|round| round.0);
+        let baseline = cell(|round| round.1);
         let ratio = cell(|(result, baseline)| result / baseline);
         self.table.row(vec![json!(what), result, baseline, ratio, json!(target)]);
     }

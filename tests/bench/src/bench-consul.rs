@@ -175,7 +175,8 @@ async fn watch(args: &Args, servers: &Servers) -> Result<(f64, f64), Failure> {
         });
     }
     let waiting = cpu_percent(args, servers).await;
-    let (mut writer, start) = (servers.connect(0).await?, Instant::now());
+    let mut writer = servers.connect(0).await?;
+    let start = Instant::now();
     put(&mut writer, "/kv/watched").await?;
     let _connections = watchers.join_all().await.into_iter().collect::<io::Result<Vec<_>>>()?;
     Ok((waiting, start.elapsed().as_secs_f64() * 1e3))

@@ -101,8 +101,11 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
         coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(AcceptAll), alone: None };
     let system = coffer_fusefs::FileSystem::start(options)?;
     let content = Arc::new(coffer_memory::Guarded::filled(64, |room| room.fill(1))?);
-    let (before, kernel) = (own_memory(), kernel_memory());
-    let (mut latencies, mut mounts, start) = (Latencies::default(), Vec::new(), Instant::now());
+    let before = own_memory();
+    let kernel = kernel_memory();
+    let mut latencies = Latencies::default();
+    let mut mounts = Vec::new();
+    let start = Instant::now();
     for number in 0..1_000_u64 {
         let one = Instant::now();
         let id = coffer_fusefs::SubtreeId::from_random((number + 1).to_le_bytes());
@@ -345,9 +348,11 @@ impl<'a> Bench<'a> {
     /// Rotates the secret repeatedly. Returns the latency and start time of each request.
     async fn rotate(&self, wire: &Wire) -> Result<(Latencies, Vec<Observation>), Failure> {
         let mut client = SecretsClient::new(wire.clone());
-        let (mut latencies, mut sent) = (Latencies::default(), Vec::new());
+        let mut latencies = Latencies::default();
+        let mut sent = Vec::new();
         for number in 1..=self.args.rotations {
-            let (start, at) = (Instant::now(), now_ns());
+            let start = Instant::now();
+            let at = now_ns();
             let version = NewVersion {
                 reference: ROTATED_SECRET.to_owned(),
                 value: number.to_string().into_bytes(),

@@ -64,7 +64,8 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
         true => None,
         false => Some(Etcd::start(&args.etcd, &dir, args.servers).await?),
     };
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for round in 0..args.rounds {
         ours.push(change(args, &mut managers, round).await?);
         if let Some(etcd) = &mut etcd {

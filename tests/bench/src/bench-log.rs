@@ -192,7 +192,8 @@ fn measure_log(
     let tail = Arc::new(Mutex::new(Tail { writer, next: 1 }));
     // Warm up until segments are being recycled.
     runtime.block_on(all(&tail, callers, size, secs.div_f64(4.0)));
-    let (meter, start) = (Meter::start(&[]), Instant::now());
+    let meter = Meter::start(&[]);
+    let start = Instant::now();
     let latencies = runtime.block_on(all(&tail, callers, size, secs));
     let cell = Measurement::of(latencies, start.elapsed(), &meter);
     drop(tail);

@@ -119,7 +119,8 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
             keys: Some(keys.to_string().into()),
         })
         .await?;
-    let (mut jwts, now) = (Vec::new(), UNIX_EPOCH.elapsed()?.as_secs());
+    let mut jwts = Vec::new();
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
     for id in 0..pipelines {
         let method =
             Some(Method::Jwt(format!("jwt github repository_id={id} environment=production")));

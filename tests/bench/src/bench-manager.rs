@@ -148,10 +148,12 @@ async fn memory(
         median(pids.into_iter().map(|pid| machine::memory(pid, "RssAnon") as f64 / 1_048_576.0))
     };
     let mut table = Table::new(&["system", "empty (MiB)", "filled (MiB)"]);
-    let (empty, wire) = (mib(pids(&managers)), managers[0].connect().await?);
+    let empty = mib(pids(&managers));
+    let wire = managers[0].connect().await?;
     fill(values, |prefix| Creator::new(wire.clone(), prefix, 1, args.size)).await?;
     table.row(vec![json!("coffer"), json!(empty), json!(mib(pids(&managers)))]);
-    let (empty, wire) = (mib(etcd.pids()), etcd.connect().await?);
+    let empty = mib(etcd.pids());
+    let wire = etcd.connect().await?;
     fill(values, |prefix| Putter::new(wire.clone(), prefix, args.size)).await?;
     table.row(vec![json!("etcd TLS"), json!(empty), json!(mib(etcd.pids()))]);
     table.print(args.json);
@@ -227,7 +229,8 @@ async fn theirs(
     }
     let channel = |number: usize| channels[number % channels.len()].clone();
     let secs = Duration::from_secs_f64(args.secs);
-    let (own, idle) = (etcd.pids(), pids(idle));
+    let own = etcd.pids();
+    let idle = pids(idle);
     Ok(if args.what == Workload::Create {
         let client =
             |number: usize| Putter::new(channel(number), format!("c{clients}-{number}"), args.size);

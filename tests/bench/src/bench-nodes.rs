@@ -78,7 +78,9 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     let (control, changed) = watch::channel(WorkerControl::default());
     let renewed = Arc::new(AtomicU64::new(0));
     for (_, manager) in (0..args.nodes).zip(managers.iter().cycle()) {
-        let (addr, token, roots) = (manager.addr(), token.clone(), roots.clone());
+        let addr = manager.addr();
+        let token = token.clone();
+        let roots = roots.clone();
         elsewhere.spawn(agents::run_worker(
             addr,
             token,

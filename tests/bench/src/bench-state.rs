@@ -175,9 +175,11 @@ async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<()
     let folder = manager.state_dir().join("cluster").join("snapshots");
     // Use larger values than usual, so that one client can fill the log.
     let mut creator = Creator::new(manager.connect().await?, "p".to_owned(), 1, 16 * 1024);
-    let (mut apart, mut during) = (Latencies::default(), Latencies::default());
+    let mut apart = Latencies::default();
+    let mut during = Latencies::default();
     let (mut last, _) = snapshots(&folder);
-    let (mut seen, start) = (0, Instant::now());
+    let mut seen = 0;
+    let start = Instant::now();
     while seen < args.snapshots && start.elapsed().as_secs_f64() < args.patience {
         let (_, before) = snapshots(&folder);
         let asked = Instant::now();

@@ -101,7 +101,8 @@ async fn rotate(
     let mut theirs = rotating::theirs(&swarm, engines, dir, rotations).await?;
     let mut ours = rotating::ours(&managers, dir, rotations).await?;
     let shares = [0.0, 0.5, 0.99];
-    let (ours, theirs) = (ours.percentiles(shares), theirs.percentiles(shares));
+    let ours = ours.percentiles(shares);
+    let theirs = theirs.percentiles(shares);
     let mut table =
         Table::new(&["time until all tasks have the new value", "best", "p50", "p99", "unit"]);
     let ratios = [0, 1, 2].map(|at| theirs[at] / ours[at]);

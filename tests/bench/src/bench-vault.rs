@@ -161,11 +161,13 @@ impl Bench {
             let start_ns = now_ns();
             put().await?;
             from_request.push(between(start_ns, seen_ns(start_ns).await?));
-            let (mut command, start_ns) = (Command::new(bao), now_ns());
+            let mut command = Command::new(bao);
+            let start_ns = now_ns();
             command.env_clear().env("BAO_ADDR", format!("https://{}", self.ours.addrs[0]));
             command.env("BAO_CACERT", &ca).env("BAO_TOKEN", &self.ours.token);
             packages::run(command.args(["kv", "put", "secret/live", &format!("now={start_ns}")]))?;
-            let (exit_ns, end_ns) = (now_ns(), seen_ns(start_ns).await?);
+            let exit_ns = now_ns();
+            let end_ns = seen_ns(start_ns).await?;
             from_launch.push(between(start_ns, end_ns));
             from_exit.push(between(exit_ns, end_ns));
         }
@@ -202,7 +204,8 @@ impl Bench {
                         let clients = self.clients(servers, nodes, &work).await?;
                         Ok::<_, Failure>(load(clients, time, &servers.pids, &[]).await?.per_second)
                     };
-                    let (ours, theirs) = (rate(&self.ours).await?, rate(&cluster.servers).await?);
+                    let ours = rate(&self.ours).await?;
+                    let theirs = rate(&cluster.servers).await?;
                     rounds.push([ours, theirs, ours / theirs]);
                 }
                 let cell = |column: usize| json!(median(rounds.iter().map(|round| round[column])));
@@ -274,7 +277,8 @@ impl Bench {
     }
 
     fn latency(&mut self, what: &str, mut latencies: Latencies, target: &str) {
-        let ([p99_us], what) = (latencies.percentiles([0.99]), format!("{what}, p99 (ms)"));
+        let [p99_us] = latencies.percentiles([0.99]);
+        let what = format!("{what}, p99 (ms)");
         self.table.row(vec![
             json!(what),
             json!(p99_us / 1e3),

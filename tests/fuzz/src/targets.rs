@@ -65,7 +65,8 @@ pub fn acme_json(data: &[u8]) {
 
 /// Fuzzes ACME's JWS, both as a whole and by its protected header. Nothing may verify.
 pub fn acme_jws(data: &[u8]) {
-    let (header, signature) = (encode_url(data), encode_url(&[1; 64]));
+    let header = encode_url(data);
+    let signature = encode_url(&[1; 64]);
     let wrapped = format!(r#"{{"protected":"{header}","payload":"","signature":"{signature}"}}"#);
     for jws in [Jws::parse(wrapped.as_bytes()), Jws::parse(data)].into_iter().flatten() {
         assert_eq!(jws.nonce.as_ref().and_then(|text| Nonce::parse(text, b"salt", 0)), None);
@@ -80,8 +81,8 @@ pub fn audit(data: &[u8]) {
     if let Some(record) = coffer_audit::Record::decode(1, data) {
         assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
     }
-    let (line, key) =
-        (String::from_utf8_lossy(data), coffer_core::keys::seal::Plaintext::new(vec![7; 32]));
+    let line = String::from_utf8_lossy(data);
+    let key = coffer_core::keys::seal::Plaintext::new(vec![7; 32]);
     assert!(coffer_core::audit::Checkpoint::parse(&line, &key).is_err());
 }
 
@@ -240,7 +241,8 @@ pub fn workload(data: &[u8]) {
     let chain = certificate_pem(data) + include_str!("../../../pki/vectors/authority-rsa.pem");
     let key = KeyDocument::from_pem(include_str!("../../../pki/vectors/authority-p384-key.pem"));
     let key = key.expect("the vector is a key");
-    let (now_secs, random) = (1_800_000_000, coffer_os::entropy::source());
+    let now_secs = 1_800_000_000;
+    let random = coffer_os::entropy::source();
     let is_imported = workload::import(&chain, key.expose(), now_secs, &random).is_ok();
     assert_eq!(is_imported, data == include_bytes!("../corpus/workload/ca"));
     // A signer does not verify signatures, so mutated constraints reach the name check.
@@ -277,8 +279,8 @@ pub fn jwt(data: &[u8]) {
     let own = KeySet::parse(include_bytes!("../corpus/jwt/keys"))
         .expect("the corpus keys should be valid");
     let lines = data.split(|byte| *byte == b'\n').chain([&[1; 64][..]]);
-    let (made, text) =
-        (lines.map(encode_url).collect::<Vec<_>>().join("."), String::from_utf8_lossy(data));
+    let made = lines.map(encode_url).collect::<Vec<_>>().join(".");
+    let text = String::from_utf8_lossy(data);
     for jwt in [Jwt::parse(&made), Jwt::parse(&text)].into_iter().flatten() {
         let expected = ExpectedClaims {
             issuer: jwt.claimed_issuer(),

@@ -41,8 +41,8 @@ pub fn credentials(node: &str) -> Credentials {
 pub fn credentials_as(node: &str, role: Role) -> Credentials {
     let random = coffer_os::entropy::source();
     let now_secs = coffer_os::clock::now().secs();
-    let (root, own) =
-        (KeyDocument::generate(&random).unwrap(), KeyDocument::generate(&random).unwrap());
+    let root = KeyDocument::generate(&random).unwrap();
+    let own = KeyDocument::generate(&random).unwrap();
     let root_key = SigningKey::parse(root.expose(), &random).unwrap();
     let serial = coffer_os::entropy::random();
     let plan = RootPlan { cluster: "c", generation: 1, now_secs, serial };

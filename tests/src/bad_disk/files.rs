@@ -137,7 +137,8 @@ impl Files {
         let replaced = if to.exists() { Some(self.keep(to)?) } else { None };
         fs::rename(from, to)?;
         self.moved(from, to);
-        let (from, at) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let at = to.to_owned();
         self.note(to, DirectoryChange::Renamed { from, to: at, replaced });
         Ok(())
     }

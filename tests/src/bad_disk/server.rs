@@ -261,7 +261,8 @@ impl Filesystem for Server {
         reply: ReplyEmpty,
     ) {
         let renamed = self.may_change(false).and_then(|()| {
-            let (from, to) = (self.child(parent, name)?, self.child(new_parent, new_name)?);
+            let from = self.child(parent, name)?;
+            let to = self.child(new_parent, new_name)?;
             let mut files = lock(&self.shared.files);
             match flags {
                 RenameFlags::RENAME_EXCHANGE => files.exchange(&from, &to),

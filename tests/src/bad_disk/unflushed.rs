@@ -80,7 +80,8 @@ impl Changes {
         let mut live = read(file, 0, as_usize(file.metadata()?.len()))?;
         let mut stored = live.clone();
         for Change { offset, before, length_before } in self.changes.iter().rev() {
-            let (from, length) = (as_usize(*offset), as_usize(*length_before));
+            let from = as_usize(*offset);
+            let length = as_usize(*length_before);
             stored.resize(length.max(from + before.len()), 0);
             stored[from..from + before.len()].copy_from_slice(before);
             stored.truncate(length);

@@ -134,7 +134,9 @@ fn task_secrets_stay_only_in_guarded_pages() {
     needs::fuse();
     let node = Node::for_test();
     let daemon = start_readable_daemon(&node);
-    let (first, second, third) = (Trace::new(), Trace::new(), Trace::new());
+    let first = Trace::new();
+    let second = Trace::new();
+    let third = Trace::new();
     node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
     // The task repeatedly prints the file's length, which identifies the version.
     let script = "while :; do wc -c < /run/secrets/db; sleep 0.1; done";

@@ -91,7 +91,8 @@ async fn environment_matches_the_spec() {
 
 async fn secret_is_available_as_variable_and_file() {
     let with = |file: &str, spec: LaunchSpec| {
-        let (name, secret) = ("PW".to_owned(), "pw".to_owned());
+        let name = "PW".to_owned();
+        let secret = "pw".to_owned();
         let variables = vec![SecretVariable { name, secret, file: file.to_owned() }];
         LaunchSpec { variables, ..spec }
     };

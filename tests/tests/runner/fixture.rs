@@ -154,7 +154,8 @@ pub(crate) struct FinishedTask {
 pub(crate) async fn run_task(spec: LaunchSpec) -> FinishedTask {
     let mut task = start(&spec).await.unwrap();
     let TaskOutput { mut stdout, mut stderr } = task.take_output().unwrap();
-    let (mut out, mut err) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut err = String::new();
     let (a, b) = tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
     a.unwrap();
     b.unwrap();

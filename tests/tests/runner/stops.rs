@@ -265,7 +265,8 @@ async fn health_check_stops_on_timeout_or_task_exit() {
 
 async fn reload_command_is_killed_on_timeout() {
     let mut task = start(&spec(DYNAMIC, &["sleep", "1000"])).await.unwrap();
-    let (mut prober, mark) = (task.prober(), mark());
+    let mut prober = task.prober();
+    let mark = mark();
     let command = Notification::Command(format!("sleep 1000; : {mark}"));
     assert_eq!(prober.notify(command, Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
     until("the command has exited", || processes_with(&mark).is_empty()).await;

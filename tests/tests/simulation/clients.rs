@@ -62,7 +62,8 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;
         let made = made.map_err(|error| format!("cannot create a register: {error}"))?;
         let answer = Some(CallResult { version: 1, index: made.index });
-        let (end, what) = (stage().moment(), CallKind::Write { value: 0, answer });
+        let end = stage().moment();
+        let what = CallKind::Write { value: 0, answer };
         lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, what });
     }
     Ok(())

@@ -91,7 +91,8 @@ fn accepts_write(world: &mut World<'_>) -> bool {
     // Real TCP would retransmit dropped packets, but the simulated network does not. Such a
     // connection stays stuck until its keep-alive times out, so start the deadline after that.
     let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
-    let (since, known) = (stage().moment(), lock(&stage().calls).len());
+    let since = stage().moment();
+    let known = lock(&stage().calls).len();
     let is_written = || {
         let calls = &lock(&stage().calls)[known..];
         calls.iter().any(|call| call.start > since && call.is_write() && call.answer().is_some())

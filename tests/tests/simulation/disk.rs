@@ -49,7 +49,8 @@ impl Disk {
     /// Returns the disk as it would be after a power loss. A random part of the unflushed data
     /// survives if `keeps_any` is set. Otherwise all unflushed data is lost.
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
-        let (outage, folders) = (self.outage(), lock(&self.folders));
+        let outage = self.outage();
+        let folders = lock(&self.folders);
         let (image, kept) = if keeps_any {
             (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&folders))
         } else {

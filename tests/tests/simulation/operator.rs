@@ -90,12 +90,15 @@ impl Operator {
         let with = |role| -> Vec<NodeId> {
             state.nodes().filter(|node| node.role == role).map(|node| node.id).collect()
         };
-        let (managers, workers) = (with(Role::Manager), with(Role::Worker));
+        let managers = with(Role::Manager);
+        let workers = with(Role::Worker);
         let has_room = managers.len() < MANAGERS_MAX;
-        let (manager, worker) = (pick(&managers)?, pick(&workers));
+        let manager = pick(&managers)?;
+        let worker = pick(&workers);
         // Occasionally pick a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
-        let (shell, notes) = (Shell::interruptible(by), self.notes.clone());
+        let shell = Shell::interruptible(by);
+        let notes = self.notes.clone();
         let is_off = |node: usize| stage().machines[node].stays_down.load(Ordering::Relaxed);
         if stage().nodes().any(is_off) && once_in(3) {
             // Renew keys while a manager is down, so that it misses the new ones.
@@ -148,10 +151,8 @@ impl Operator {
         if !is_steady || !(is_spare || is_calm) {
             return None;
         }
-        let (notes, shell) = (
-            self.notes.clone(),
-            if is_spare { Shell::interruptible(node) } else { Shell::uninterrupted(node) },
-        );
+        let notes = self.notes.clone();
+        let shell = if is_spare { Shell::interruptible(node) } else { Shell::uninterrupted(node) };
         notes.0.borrow_mut().leaver = Some(node);
         stage().are_faults_paused.store(!is_spare, Ordering::Relaxed);
         Some(Box::pin(async move {

@@ -94,7 +94,8 @@ impl World<'_> {
 
     /// Runs the simulation until an operator task finishes. Returns `None` on timeout.
     pub fn finish<T>(&mut self, within: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let (mut work, mut output) = (std::pin::pin!(work), None);
+        let mut work = std::pin::pin!(work);
+        let mut output = None;
         self.until(within, || {
             output = task::poll(work.as_mut());
             output.is_some()

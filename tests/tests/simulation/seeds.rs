@@ -38,7 +38,8 @@ fn one_seed_keeps_every_invariant() {
 fn many_seeds_keep_every_invariant() {
     let first = number("COFFER_SIM_FIRST").unwrap_or(1);
     let end = first + number("COFFER_SIM_SEEDS").unwrap_or(SEEDS);
-    let (next, failed) = (AtomicU64::new(first), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(first);
+    let failed = Mutex::new(Vec::new());
     let start = Instant::now();
     let turn = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed < end);
     let work = || {
@@ -54,7 +55,8 @@ fn many_seeds_keep_every_invariant() {
             scope.spawn(work);
         }
     });
-    let (count, took) = (end - first, start.elapsed());
+    let count = end - first;
+    let took = start.elapsed();
     println!("{count} seeds in {took:?}: {:.0} a minute", count as f64 / took.as_secs_f64() * 60.0);
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     let again: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();

@@ -55,7 +55,8 @@ pub fn check(world: &mut World<'_>) {
 fn leader() -> Option<(usize, State, RaftStatus)> {
     let leads = stage().managers().into_iter().filter_map(|node| {
         let manager = stage().manager(node)?;
-        let (view, raft) = (manager.consensus().view(), manager.consensus().raft_status());
+        let view = manager.consensus().view();
+        let raft = manager.consensus().raft_status();
         let is_current = raft.leader.is_some() && *manager.consensus().leads().borrow();
         is_current.then(|| (node, State::clone(&view.state), raft))
     });

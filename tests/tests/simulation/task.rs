@@ -54,7 +54,8 @@ where
     T: Send + 'static,
     F: Future<Output = Outcome<T>> + Send + 'static,
 {
-    let (call, end) = (spawn(node, work)?, now_ms() + limit_ms);
+    let call = spawn(node, work)?;
+    let end = now_ms() + limit_ms;
     lock(&stage().commands).push(call.abort_handle());
     until(|| call.is_finished() || now_ms() >= end).await;
     if !call.is_finished() {

@@ -65,7 +65,8 @@ impl Lock {
     /// Resolves a dependency entry, which is a name followed by a version if the name is ambiguous.
     fn resolve(&self, entry: &str) -> Id {
         let mut words = entry.split(' ');
-        let (name, version) = (words.next().unwrap(), words.next());
+        let name = words.next().unwrap();
+        let version = words.next();
         let fits = |id: &&Id| id.0 == name && version.is_none_or(|version| id.1 == version);
         self.0.keys().find(fits).unwrap_or_else(|| panic!("{entry} is not in Cargo.lock")).clone()
     }

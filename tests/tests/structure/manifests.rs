@@ -109,7 +109,8 @@ fn packages_import_only_from_lower_layers() {
         let found = LAYERS.iter().position(|layer| layer.contains(&folder));
         found.unwrap_or_else(|| panic!("{folder} is not assigned to a layer"))
     };
-    let (product, mut wrong) = (product(), Vec::new());
+    let product = product();
+    let mut wrong = Vec::new();
     for (package, folder) in &product {
         for name in dependencies(&read(&format!("{folder}/Cargo.toml")), BUILT_WITH) {
             let other = product.iter().find(|(other, _)| *other == name);

@@ -22,7 +22,8 @@ const GLIBC_SECTION: &str = r#"[target.'cfg(target_env = "gnu")'.dependencies]"#
 #[test]
 fn portable_client_needs_no_linux_only_crates() {
     let product = product();
-    let (mut needed, mut open) = (BTreeSet::new(), vec!["coffer-ctl".to_owned()]);
+    let mut needed = BTreeSet::new();
+    let mut open = vec!["coffer-ctl".to_owned()];
     while let Some(name) = open.pop() {
         let package = product.iter().find(|(package, _)| *package == name);
         if needed.insert(name)

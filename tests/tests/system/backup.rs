@@ -140,8 +140,8 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     }
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
-    let (key, other_key) =
-        (file(&new, "key.txt", IDENTITY.as_bytes()), file(&new, "other.txt", OTHER.as_bytes()));
+    let key = file(&new, "key.txt", IDENTITY.as_bytes());
+    let other_key = file(&new, "other.txt", OTHER.as_bytes());
     let other = new.start();
     let before = everything(&new.state_dir());
 
@@ -196,7 +196,8 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let first = Node::for_test();
     let second = Node::for_test();
     let new = Node::for_test();
-    let (one, two) = (first.start_cluster(), second.start());
+    let one = first.start_cluster();
+    let two = second.start();
     let joining = |node: &Node| {
         let output = node.coffer(&["cluster", "join-token", "manager"]).assert_ok();
         let line = output.lines().find(|line| line.contains("cluster join --token")).unwrap();

@@ -51,7 +51,8 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
             format!("{}[{}]={value}", version.number, tags.join(","))
         });
         let versions: Vec<_> = versions.collect();
-        let (name, limit) = (object.name.as_str(), object.limit.versions());
+        let name = object.name.as_str();
+        let limit = object.limit.versions();
         format!("{name} {} limit {limit}: {}", labels.join(","), versions.join(" "))
     };
     let mut all: Vec<_> = view.state.of_class(class).iter().map(|object| shown(object)).collect();
@@ -100,7 +101,8 @@ fn format_1_state_directory_is_fully_readable() {
         assert_eq!(view.state.epoch().0, 2, "the data key was rotated once");
         assert!(view.state.requests().iter().count() > 0, "request results should be kept");
         let chain = manager.check_audit(&[0], &|| true).unwrap()[0].chain;
-        let (first, last) = (chain.first, chain.head.number);
+        let first = chain.first;
+        let last = chain.head.number;
         assert!(first == 1 && last > 10, "audit records {first} to {last}");
         manager.consensus().stop().await;
     });

@@ -47,7 +47,8 @@ fn majority_accepts_writes_during_random_commands_and_faults() {
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
     let seed = SeededRng::seed();
     println!("repeat with: COFFER_SEED={seed} COFFER_OPERATIONS={size} .ci/long operations");
-    let (writes, is_over) = (Writes::default(), AtomicBool::new(false));
+    let writes = Writes::default();
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let _over = StopOnDrop(&is_over);
         let mut cluster = Cluster::form(&nodes, &writes, seed);

@@ -56,7 +56,8 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     println!(
         "repeat with: COFFER_SEED={seed} COFFER_PRODUCTION_MINUTES={minutes} .ci/long production"
     );
-    let (clients, is_over) = (Clients::new(path), AtomicBool::new(false));
+    let clients = Clients::new(path);
+    let is_over = AtomicBool::new(false);
     let mut cluster = Cluster::form(&hosts, &engines, &nodes, &clients, seed);
     cluster.deploy(if minutes == 0 { "5s" } else { "15s" });
     let mut samples = Samples::default();
@@ -79,7 +80,9 @@ fn mixed_workloads_survive_faults_and_a_restore() {
 
 /// Runs the early phase, which includes every command and fault, and then the steady phase.
 fn run_phases(cluster: &mut Cluster, samples: &mut Samples, length: Duration) {
-    let (start, mut operations, mut faults) = (Instant::now(), Vec::new(), Vec::new());
+    let start = Instant::now();
+    let mut operations = Vec::new();
+    let mut faults = Vec::new();
     for step in 0.. {
         let has_run_all = step >= Operation::ALL.len().max(Fault::ALL.len());
         if has_run_all && start.elapsed() >= length {
@@ -101,7 +104,8 @@ fn run_phases(cluster: &mut Cluster, samples: &mut Samples, length: Duration) {
         if cluster.is_steady {
             thread::sleep(CALM);
         }
-        let (minute, usage) = (start.elapsed().as_secs() / 60, samples.take(cluster));
+        let minute = start.elapsed().as_secs() / 60;
+        let usage = samples.take(cluster);
         cluster.journal.note(&format!("minute {minute}: {}; {usage}", cluster.clients.summary()));
     }
     cluster.is_steady = false;

@@ -47,7 +47,8 @@ fn create(node: &Node, class: &str, writer: usize) {
 }
 
 fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &AtomicU64) {
-    let (wire, path) = (Wire::lazy(node), format!("/coffer.v1.{class}/Rotate"));
+    let wire = Wire::lazy(node);
+    let path = format!("/coffer.v1.{class}/Rotate");
     let version = NewVersion { reference: name(writer), value: vec![b'v'; 1_024], expected: 0 };
     let request = RotateSecretsRequest {
         versions: vec![version],
@@ -75,11 +76,15 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
         wait_until("all managers are voters", || voters(node) == 3);
     }
     (0..WRITERS).for_each(|writer| create(&nodes[0], "Configs", writer));
-    let (is_over, done, start) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
+    let is_over = AtomicBool::new(false);
+    let done = AtomicU64::new(0);
+    let start = Instant::now();
     let first = leader(&nodes.each_ref());
     thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (node, is_over, done) = (&nodes[first], &is_over, &done);
+            let node = &nodes[first];
+            let is_over = &is_over;
+            let done = &done;
             scope.spawn(move || write(node, "Configs", writer, is_over, done));
         }
         let is_enough = || {
@@ -108,7 +113,8 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
         assert!(!daemon.log().contains("stopped unexpectedly"), "{}", daemon.log());
     }
     let index = |node| status(node).and_then(|status| status["SnapshotIndex"].as_u64());
-    let (done, snapshot) = (done.into_inner(), index(&nodes[first]).unwrap_or_default());
+    let done = done.into_inner();
+    let snapshot = index(&nodes[first]).unwrap_or_default();
     println!("{done} writes in {took:.0?}; the newest snapshot is at index {snapshot}");
     assert!(done > 100 && snapshot > 100, "{done} writes, snapshot at {snapshot}");
     for node in &nodes {

@@ -138,7 +138,8 @@ impl Backup {
         assert_eq!(run("secret read kept"), "from before");
         let configs = run(Self::LIST);
         assert_eq!(self.configs.lines().find(|name| !configs.contains(name)), None);
-        let (task, value) = (load::Task::under(&supervisor), run("secret read a"));
+        let task = load::Task::under(&supervisor);
+        let value = run("secret read a");
         wait_until("the restored service reads its secret", || task.round() == value.parse().ok());
         supervisor.stop();
     }

@@ -34,7 +34,8 @@ pub async fn serve(calls: Calls, origin: Option<String>, request: Request) -> Re
         let detail = "this server is not known by that name. An admin can add it: coffer cluster update --api-name NAME";
         return Problem::new("unauthorized", 403, detail).response("");
     };
-    let (mut client, is_post) = (AcmeClient::new(calls), request.method() == Method::POST);
+    let mut client = AcmeClient::new(calls);
+    let is_post = request.method() == Method::POST;
     let routed = route(&mut client, &base, request).await;
     let mut response = routed.unwrap_or_else(|problem| problem.response(&base));
     // A client needs a new nonce to retry after an error.
@@ -53,7 +54,8 @@ async fn route(
     base: &str,
     request: Request,
 ) -> Result<Response, Problem> {
-    let (uri, method) = (request.uri().clone(), request.method().clone());
+    let uri = request.uri().clone();
+    let method = request.method().clone();
     let path = uri.path_and_query().and_then(|path| path.as_str().strip_prefix("/acme/"));
     let path = path.unwrap_or_default();
     let is_get = matches!(method, Method::GET | Method::HEAD);
@@ -72,7 +74,8 @@ async fn route(
             Ok(resource::renewal(client.renewal(request).await?.into_inner()))
         }
         _ if method == Method::POST => {
-            let (url, jws) = (format!("{base}/{path}"), read_jws(request).await?);
+            let url = format!("{base}/{path}");
+            let jws = read_jws(request).await?;
             let reply = client.submit(v1::AcmeRequest { url, jws }).await?.into_inner();
             let status = if reply.is_created { StatusCode::CREATED } else { StatusCode::OK };
             let body = reply.resource.map(|one| resource::render(base, one)).unwrap_or_default();

@@ -91,7 +91,8 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
     // rejected.
     let spec = spec.and_then(|bytes| task_of_bytes(bytes).ok()).map(Arc::new);
     let about = task.service_annotations.clone().unwrap_or_default();
-    let (service_name, slot) = (about.name, task.slot);
+    let service_name = about.name;
+    let slot = task.slot;
     let known = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(about.labels).ok());
     let team = task.coffer_team.clone();
     let facts = known.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
@@ -164,7 +165,8 @@ impl Reporter {
 
 fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
-    let (held, container) = (report.held.iter().flatten(), status.container.as_ref());
+    let held = report.held.iter().flatten();
+    let container = status.container.as_ref();
     // A container status always includes an exit code. Omit it for a task that stopped without one,
     // which would otherwise look like a success.
     let has_container_status =

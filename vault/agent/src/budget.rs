@@ -122,7 +122,8 @@ impl Charge {
     /// Raises the charge to `bytes` if the budget has room.
     pub(super) fn raise(&self, bytes: usize) -> Result<(), OverBudget> {
         let used = &mut *self.budget.used.lock();
-        let (total, own) = (self.budget.bytes, used.get(&self.prefix).copied().unwrap_or(0));
+        let total = self.budget.bytes;
+        let own = used.get(&self.prefix).copied().unwrap_or(0);
         let free = (total - self.budget.for_ended()).saturating_sub(used.values().sum());
         let free = free.min((total / PREFIX_SHARE).saturating_sub(own));
         let more = bytes.saturating_sub(self.bytes.load(Ordering::Relaxed));
@@ -180,7 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_team_does_not_starve_another_team() {
-        let (budget, done) = (Budget::new(0), Arc::new(AtomicUsize::new(0)));
+        let budget = Budget::new(0);
+        let done = Arc::new(AtomicUsize::new(0));
         let run = async |charge: Charge, done: Arc<AtomicUsize>| {
             charge.take_turn().await;
             done.fetch_add(1, Ordering::Relaxed)

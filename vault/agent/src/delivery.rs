@@ -222,7 +222,8 @@ impl Delivery {
         if self.context.alone.load(Ordering::Relaxed) > DEDICATED_MAX {
             return Err(DeliveryError::TooMany);
         }
-        let (key, (uid, gid)) = (entropy::random(), reader.user);
+        let key = entropy::random();
+        let (uid, gid) = reader.user;
         let alone = ExclusiveOwner { id, uid, gid };
         let system = FileSystem::start(options(key, Some(alone), &self.context))?;
         system.publish(id, files)?;
@@ -244,7 +245,8 @@ pub(super) fn options(
     // One thread is enough for a single task.
     let threads = if alone.is_some() { 1 } else { cpus.min(4) };
     let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
-    let (supervisor, name) = (context.supervisor.clone(), waiters(alone));
+    let supervisor = context.supervisor.clone();
+    let name = waiters(alone);
     let save_waiters = move |waiters: &[u64]| {
         let note: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
         let kept = supervisor.keep(&name, &note, &[]);

@@ -89,7 +89,8 @@ impl SavedBackend {
         let kind = match self {
             Self::Shared(id) => FilesKind::Shared(id.number()),
             Self::Dedicated { alone: ExclusiveOwner { id, uid, gid }, key, offered } => {
-                let (id, key) = (id.number(), key.to_vec());
+                let id = id.number();
+                let key = key.to_vec();
                 FilesKind::Dedicated(wire::OwnFileSystem { id, uid, gid, key, offered })
             }
             Self::Memory => FilesKind::Memory(wire::Empty {}),
@@ -299,7 +300,8 @@ fn facts_from(facts: wire::TaskFacts) -> io::Result<Facts> {
 fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
     let class = if value.class == 0 { Class::Secret } else { Class::Config };
     let object = ObjectId::parse(&value.object).map_err(io::Error::other)?;
-    let (version, is_template) = (value.version, value.is_template);
+    let version = value.version;
+    let is_template = value.is_template;
     let created_at = Timestamp::from_nanos(value.created_at);
     let content = Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes));
     let content = Arc::new(content.map_err(io::Error::other)?);
@@ -344,13 +346,15 @@ impl SavedTask {
     /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
         let SavedTaskRecord { spec, uid, versions, facts, here, .. } = &self.record;
-        let (facts, here) = (facts.clone(), here.clone());
+        let facts = facts.clone();
+        let here = here.clone();
         let recipient =
             Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
         let files = |version: fn(&FileVersions) -> Option<u32>,
                      set: fn(&HeldCertificate) -> &CertificateSet| {
             let filler = recipient.filler(WorkBudget::default());
-            let (owner, facts) = (task_files::owner(spec, *uid), recipient.facts.as_deref());
+            let owner = task_files::owner(spec, *uid);
+            let facts = recipient.facts.as_deref();
             let mut files = task_files::files(&filler, owner, versions, version)?;
             let sets = versions.certificates.iter().map(set);
             files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);

@@ -274,7 +274,8 @@ impl Agent {
 
     /// Adopts a running task from a previous daemon.
     fn adopt(&mut self, (held, user_lease): (HandedOverTask, run::UserLease), order: Order) {
-        let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
+        let spec = Arc::clone(&held.record.spec);
+        let facts = held.record.facts.clone();
         // Keep the node details that the task's templates were rendered with.
         let here = held.record.here.clone();
         let job = run::Job { here, ..self.job(held.id, spec, facts, user_lease) };
@@ -288,11 +289,13 @@ impl Agent {
         facts: Option<Arc<Facts>>,
         user_lease: run::UserLease,
     ) -> run::Job {
-        let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
+        let setup = Arc::clone(&self.setup);
+        let reports = self.reports.clone();
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
         // Leave the node ports empty. They are needed only to confine a new task, and `start` sets
         // them.
-        let (here, node_ports) = (self.here.clone(), Vec::new());
+        let here = self.here.clone();
+        let node_ports = Vec::new();
         let (team, service) = facts.as_ref().map_or(("", ""), |one| (&one.team, &one.service_name));
         let charge = setup.budget.open(team, service);
         run::Job {

@@ -30,7 +30,8 @@ pub(crate) async fn serve(
     let mut client = LogBrokerClient::new(channel);
     let asked = swarmkit::ListenSubscriptionsRequest {};
     let mut subscriptions = client.listen_subscriptions(asked).await?.into_inner();
-    let (mut publishers, mut running) = (JoinSet::new(), BTreeMap::new());
+    let mut publishers = JoinSet::new();
+    let mut running = BTreeMap::new();
     while let Some(subscription) = subscriptions.message().await? {
         // Reap the publishers that have finished.
         while publishers.try_join_next().is_some() {}

@@ -90,7 +90,8 @@ impl Logs {
     /// Marks a task as finished. Drops the largest outputs of finished tasks until their total is
     /// within `bytes_max`.
     pub(super) fn end(&self, task: TaskId, bytes_max: usize) {
-        let (mut rings, mut ended) = (self.rings.lock(), self.ended.lock());
+        let mut rings = self.rings.lock();
+        let mut ended = self.ended.lock();
         ended.extend(rings.get(&task).map(|ring| (ring.bytes(), task)));
         let mut total: usize = ended.iter().map(|(bytes, _)| bytes).sum();
         while total > bytes_max

@@ -56,7 +56,8 @@ pub(super) async fn authorize(
     if is_allowed {
         return Ok(());
     }
-    let (name, header) = (format!("{repository}:{tag}"), credential.map_or("", |one| &one.header));
+    let name = format!("{repository}:{tag}");
+    let header = credential.map_or("", |one| &one.header);
     match timeout(IMAGE_PULL_MAX, engine.pull(repository, tag, header)).await {
         Ok(pulled) => pulled.map_err(|error| ImageError::Pull(name, error))?,
         Err(_) => return Err(ImageError::Timeout(name)),

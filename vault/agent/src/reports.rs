@@ -104,7 +104,8 @@ impl RoleHandle {
     ) -> Result<Vec<String>, String> {
         match self {
             Self::Manager(manager) => {
-                let (node, text) = (manager.node_id(), |error: CallError| error.to_string());
+                let node = manager.node_id();
+                let text = |error: CallError| error.to_string();
                 let news = manager.volume_news(node, report.clone()).await.map_err(text)?;
                 manager.restart_turns(node, news).await.map_err(text)
             }
@@ -281,7 +282,8 @@ mod tests {
         ] {
             let report = |(number, held): (u8, &usize)| {
                 let one = HeldVersion::new(ObjectId::from_entropy([1; 17]), 1);
-                let (task, held) = (TaskId::from_entropy([number; 17]), Some(vec![one; *held]));
+                let task = TaskId::from_entropy([number; 17]);
+                let held = Some(vec![one; *held]);
                 let status = status(TaskState::Running, "", None);
                 TaskReport { task, status, held, seen: 0 }
             };

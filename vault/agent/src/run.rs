@@ -193,7 +193,8 @@ impl Job {
         self.report(&versions);
         let outputs = gather(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
-        let (mut last_order, mut revoke_at) = (Order::Run, None);
+        let mut last_order = Order::Run;
+        let mut revoke_at = None;
         if versions.unhealthy.is_some() {
             // The previous daemon may have exited before it could stop the task.
             self.stop(&stop, self.spec.stop.grace_ns).await;
@@ -271,7 +272,8 @@ impl Job {
         if is_kept {
             // Keep the record until the exit is reported, so that the next daemon knows that the
             // task ran.
-            let (supervisor, reports) = (self.setup.supervisor.clone(), self.reports.clone());
+            let supervisor = self.setup.supervisor.clone();
+            let reports = self.reports.clone();
             if reports.flush().await {
                 return handed_over_task::forget(&supervisor, id);
             }

@@ -43,7 +43,9 @@ pub fn inherit(
     kept: Vec<SavedDescriptors>,
     context: &DeliveryContext,
 ) -> Result<InheritedTasks, TakeoverError> {
-    let (mut waiting, mut files, mut left) = (WaitersByKey::new(), None, Vec::new());
+    let mut waiting = WaitersByKey::new();
+    let mut files = None;
+    let mut left = Vec::new();
     for one in kept {
         if one.key == FILES {
             files = Some(one);
@@ -107,7 +109,9 @@ fn resume(
             (kind, files, former.as_ref().and_then(|former| former.configs.as_ref()))
         });
         [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, former)| {
-            let (files, former, namespace) = (files.clone(), former.cloned(), namespace.clone());
+            let files = files.clone();
+            let former = former.cloned();
+            let namespace = namespace.clone();
             match kind {
                 SavedBackend::Shared(id) => Some(PublishedSubtree { id, files, former, namespace }),
                 SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,

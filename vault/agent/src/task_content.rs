@@ -23,7 +23,9 @@ use super::work::{Values, Work};
 
 impl Job {
     pub(super) fn recipient(&self) -> Recipient {
-        let (spec, facts, here) = (Arc::clone(&self.spec), self.facts.clone(), self.here.clone());
+        let spec = Arc::clone(&self.spec);
+        let facts = self.facts.clone();
+        let here = self.here.clone();
         Recipient { task: self.task, spec, facts, here, platform: None }
     }
 
@@ -64,10 +66,12 @@ impl Job {
     }
 
     async fn fill_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
-        let (owner, facts) = (self.owner(), self.facts.as_deref());
+        let owner = self.owner();
+        let facts = self.facts.as_deref();
         let sets = versions.certificates.iter().map(|held| held.current.as_ref());
         let certificates = task_files::certificate_files(&self.spec, facts, owner, sets)?;
-        let (recipient, versions) = (self.recipient(), versions.clone());
+        let recipient = self.recipient();
+        let versions = versions.clone();
         let mut files = recipient
             .fill(move |filler| task_files::files(filler, owner, &versions, |file| file.wanted))
             .await?;
@@ -164,7 +168,8 @@ impl Job {
         versions: &mut TaskVersions,
         keep: impl Fn(&TaskVersions),
     ) -> Option<Signal> {
-        let (id, assignment) = (self.task, work.assignments.get(&self.task)?);
+        let id = self.task;
+        let assignment = work.assignments.get(&self.task)?;
         let changes_files = versions.set_wanted(assignment);
         let signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,

@@ -97,7 +97,8 @@ pub(super) fn files(
         };
         all.push(GrantedValue { position, grant: &file.grant, version: key.version, value });
     }
-    let (mut secrets, mut configs) = (Vec::new(), Vec::new());
+    let mut secrets = Vec::new();
+    let mut configs = Vec::new();
     for part in &all {
         let (class, name) = name(part.grant);
         let filled = filler.value(class, part.value, &all);

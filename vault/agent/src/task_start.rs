@@ -166,7 +166,8 @@ impl Job {
         let RenderedSettings { hostname, env, container } = texts;
         let service = self.facts.as_ref().map(|facts| facts.service);
         let reader = TaskIdentity { task: self.task, service, user: self.owner() };
-        let (delivery, wanted) = (&self.setup.delivery, self.spec.delivery);
+        let delivery = &self.setup.delivery;
+        let wanted = self.spec.delivery;
         let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
         // Configs are not sensitive, so they do not need a private file system.
         let wanted = if wanted == Delivery::Strict { Delivery::Shared } else { wanted };
@@ -176,7 +177,8 @@ impl Job {
         versions.mark_shown();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
         let delivered = DeliveredFiles { secrets, configs };
-        let (mut own_health, mut started) = (None, None);
+        let mut own_health = None;
+        let mut started = None;
         let mut running = match self.spec.image.as_ref().zip(container) {
             None => self.command(env, hostname, mounts, &delivered).await?,
             Some((image, (name, options))) => {
@@ -275,7 +277,8 @@ impl Job {
         let Some((grant, image)) = self.spec.registry().zip(self.spec.image.as_ref()) else {
             return Ok(None);
         };
-        let (class, name) = (grant.class, grant.name.to_string());
+        let class = grant.class;
+        let name = grant.name.to_string();
         let key = work.assignments.get(&self.task).and_then(Assignment::registry);
         let value = key.map(|key| work.values.get(key)).transpose();
         let value =
@@ -385,7 +388,8 @@ impl Job {
     fn variables(&self) -> Vec<SecretVariable> {
         let variable = |grant: &Grant| {
             let name = grant.variable.as_ref()?.to_string();
-            let (secret, file) = (grant.name.to_string(), grant.name_in_directory()?.to_owned());
+            let secret = grant.name.to_string();
+            let file = grant.name_in_directory()?.to_owned();
             Some(SecretVariable { name, secret, file })
         };
         self.spec.grants.iter().filter_map(variable).collect()

@@ -98,7 +98,8 @@ impl TaskVersions {
         let mut reader = values.reader();
         for (key, file) in missing {
             let value = reader.get(key).map_err(|source| {
-                let (class, name) = (key.class, file.grant.name.to_string());
+                let class = key.class;
+                let name = file.grant.name.to_string();
                 RunError::Value { class, name, source }
             })?;
             self.values.extend(value.map(|value| (key, value)));

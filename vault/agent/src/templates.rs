@@ -151,7 +151,8 @@ impl Renderer<'_> {
         if !value.is_template {
             return Ok(RenderedValue { value: value.clone(), inputs_hash: 0 });
         }
-        let (mut created_at, mut inputs_hash) = (value.created_at, Context::new(&SHA256));
+        let mut created_at = value.created_at;
+        let mut inputs_hash = Context::new(&SHA256);
         // If a variable is set twice, the last value wins.
         let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut answer = |asked: TemplateLookup, name: &str| match asked {
@@ -229,10 +230,12 @@ mod tests {
             Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
         let here = TemplateNode { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
-        let (spec, facts) = (Arc::new(spec), Some(Arc::new(facts)));
+        let spec = Arc::new(spec);
+        let facts = Some(Arc::new(facts));
         let recipient = Recipient { task, spec, facts, here, platform: None };
         let filler = recipient.filler(WorkBudget::default());
-        let (password, plain) = (grant(Class::Secret, "password"), grant(Class::Config, "plain"));
+        let password = grant(Class::Secret, "password");
+        let plain = grant(Class::Config, "plain");
         let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
         let all = |version| {
             let password =

@@ -223,7 +223,8 @@ impl Volumes {
     /// Takes over the volumes left by the previous daemon. They are available to systemd units
     /// immediately, and to Docker once the driver is running.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
-        let (folder, ledger_path) = (directories.run.join(FOLDER), directories.run.join(LEDGER));
+        let folder = directories.run.join(FOLDER);
+        let ledger_path = directories.run.join(LEDGER);
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
             Ledger::default()
@@ -364,7 +365,8 @@ impl Volumes {
     pub(crate) fn are_certificates_loaded(&self, name: &str) -> bool {
         let inner = self.inner.lock();
         let Some(source) = inner.source(name) else { return true };
-        let (current, service) = (source.held(), source.service.object());
+        let current = source.held();
+        let service = source.service.object();
         let is_current = |held: &HeldVersion| held.object != service || current.contains(held);
         let mut units = inner.ledger.loads.values().filter(|load| load.name == name);
         let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);

@@ -98,7 +98,8 @@ impl ValueReader<'_> {
         let Some(of) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
         let Some(found) = of.version(key.version) else { return Ok(None) };
         let open = || manager.open_version(key.class, key.object, found);
-        let (created_at, is_template) = (found.created_at, of.is_template);
+        let created_at = found.created_at;
+        let is_template = of.is_template;
         let value = |content| Value { created_at, is_template, content: Arc::new(content) };
         let Some(field) = key.field else { return Ok(Some(value(open()?))) };
         let object = Some(ValueKey { field: None, ..key });

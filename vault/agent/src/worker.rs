@@ -124,7 +124,8 @@ impl WorkerFiles {
     /// Writes all files. The file that is written last marks the directory as belonging to a
     /// worker.
     pub fn write(&self) -> io::Result<()> {
-        let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
+        let folder = self.folder.as_ref();
+        let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
         replace(folder, disk_key::NAME, &file)?;
         let own = identity::to_file(&self.credentials, key, entropy::random());
@@ -291,7 +292,8 @@ impl Worker {
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
-        let (before, known) = (self.remembered(), self.known().managers);
+        let before = self.remembered();
+        let known = self.known().managers;
         let addrs = before
             .known()
             .into_iter()
@@ -312,7 +314,8 @@ impl Worker {
     }
 
     fn remember(&self, remembered: TrustedManagers) -> io::Result<()> {
-        let (key, context) = (self.disk_key.expose(), self.membership.context());
+        let key = self.disk_key.expose();
+        let context = self.membership.context();
         let file = managers::to_file(&remembered, key, &context, entropy::random());
         replace(self.folder.as_ref(), managers::NAME, &file)?;
         let mut known = self.known.lock();

@@ -66,7 +66,8 @@ impl Aggregator {
             || record.log() == Log::Reads;
         let kind =
             if is_known { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
-        let (index, address) = (record.index, record.actor.address);
+        let index = record.index;
+        let address = record.actor.address;
         let counted = lines.counted.entry(kind).or_insert_with(|| {
             let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
             counted.actor.note = Note::NONE;
@@ -136,8 +137,8 @@ mod tests {
 
     #[test]
     fn join_token_read_is_recorded_during_a_flood() {
-        let (mut aggregator, call) =
-            (Aggregator::default(), coffer_core::access::Call::SwarmJoinTokens.number());
+        let mut aggregator = Aggregator::default();
+        let call = coffer_core::access::Call::SwarmJoinTokens.number();
         for call in (200..300).chain([call]) {
             aggregator.admit(0, Some(LimitKey::User(1000)), record(call));
         }
@@ -152,8 +153,11 @@ mod tests {
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn sustained_flood_does_not_evict_other_callers_records() {
-        let (mut aggregator, mut written) = (Aggregator::default(), Vec::new());
-        let (secs, key, mut written_at) = (20_000, Some(LimitKey::User(1000)), 0);
+        let mut aggregator = Aggregator::default();
+        let mut written = Vec::new();
+        let secs = 20_000;
+        let key = Some(LimitKey::User(1000));
+        let mut written_at = 0;
         for now_secs in 0..secs {
             let calls = (200..240).filter_map(|call| aggregator.admit(now_secs, key, record(call)));
             written.extend(calls.collect::<Vec<_>>());

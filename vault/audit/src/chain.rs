@@ -129,9 +129,10 @@ impl Chain {
         pulse: Pulse,
         show: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
-        let (entropy, fault) =
-            (Box::new(entropy::random::<32>), Box::new(move |failed| fault(&failed)));
-        let (mut index, folder) = (Index::default(), Arc::clone(&place.folder));
+        let entropy = Box::new(entropy::random::<32>);
+        let fault = Box::new(move |failed| fault(&failed));
+        let mut index = Index::default();
+        let folder = Arc::clone(&place.folder);
         // Process one record at a time, because a full audit log is larger than everything else
         // read at startup.
         let mut visit = |position, bytes: &[u8]| {
@@ -148,7 +149,8 @@ impl Chain {
             &mut visit,
         )?;
         index.drop_up_to(recovered.purged.map_or(0, number_at));
-        let (reader, renewal) = (log.reader(), log.renewal());
+        let reader = log.reader();
+        let renewal = log.renewal();
         let chain = Arc::new(Self { index: Mutex::new(index), reader, folder, key, renewal });
         Ok(Writer { chain, log })
     }
@@ -181,13 +183,15 @@ impl Chain {
         let first_at = index.summaries.front().map(|summary| summary.earliest).unwrap_or_default();
         let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
         drop(index);
-        let (mut room, end) = (PAGE_BYTES, if span.is_backwards { page.first } else { page.last });
+        let mut room = PAGE_BYTES;
+        let end = if span.is_backwards { page.first } else { page.last };
         for _ in 0..PAGE_RUNS_MAX {
             if page.is_at_end() || page.records.len() >= span.limit || room == 0 {
                 break;
             }
             let index = self.index.lock();
-            let (run, dropped) = (index.run(&probe, page.next, span.is_backwards), index.dropped);
+            let run = index.run(&probe, page.next, span.is_backwards);
+            let dropped = index.dropped;
             drop(index);
             if dropped >= page.first {
                 // Records were dropped in the meantime. Start over, so that the page reports the
@@ -238,12 +242,13 @@ impl Chain {
     pub fn report(&self, earlier: u64) -> io::Result<Report> {
         loop {
             let index = self.index.lock();
-            let (first, Links { head, broken_at }) = (index.dropped + 1, index.links);
+            let first = index.dropped + 1;
+            let Links { head, broken_at } = index.links;
             drop(index);
             let is_kept = |number| (first..=head.number).contains(&number);
             let read = |number| is_kept(number).then(|| self.read(number..=number)).transpose();
-            let (oldest, found) =
-                (read(first)?.unwrap_or_default(), read(earlier)?.unwrap_or_default());
+            let oldest = read(first)?.unwrap_or_default();
+            let found = read(earlier)?.unwrap_or_default();
             if self.index.lock().dropped >= first {
                 continue;
             }
@@ -262,7 +267,8 @@ impl Chain {
     /// `is_wanted` returns false.
     pub fn verify(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), LogError> {
         let read = || {
-            let (mut links, last) = (Links::default(), self.last());
+            let mut links = Links::default();
+            let last = self.last();
             self.read_all(&mut |number, bytes| links.follow(number, bytes), is_wanted)?;
             let is_whole = links.head.number >= last || self.index.lock().dropped >= last;
             is_whole
@@ -293,7 +299,9 @@ impl Writer {
             return;
         }
         let before = self.chain.index.lock().links.head;
-        let (mut head, mut entries, mut bytes) = (before, Vec::new(), 0);
+        let mut head = before;
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for record in records {
             if bytes >= SUBMISSION_BYTES {
                 self.log.submit(Submission { records: std::mem::take(&mut entries), done: None });

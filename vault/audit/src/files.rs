@@ -92,7 +92,8 @@ impl AuditDirectory {
             mark,
         };
         let context = [&self.key.context, name.as_bytes()].concat();
-        let (key, pulse) = (LogKey { context, ..self.key.clone() }, log.of(&self.pulses).clone());
+        let key = LogKey { context, ..self.key.clone() };
+        let pulse = log.of(&self.pulses).clone();
         Chain::open(place, key, self.fault, pulse, show)
     }
 }

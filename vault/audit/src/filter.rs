@@ -131,7 +131,8 @@ impl<'a> Matcher<'a> {
 
 impl Record {
     pub(super) fn terms(&self) -> impl Iterator<Item = Term<'_>> + Clone {
-        let (actor, identity) = (&self.actor, self.attribution.identity.as_str());
+        let actor = &self.actor;
+        let identity = self.attribution.identity.as_str();
         let own = [
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),

@@ -149,8 +149,10 @@ impl Audit {
         settings: Settings,
         in_background: Option<impl FnOnce() + Send + 'static>,
     ) -> Result<Self, LogError> {
-        let (waiting, opened) = (Arc::<RecordQueue>::default(), Arc::<FilesCell>::default());
-        let (pulses, keep_secs) = (home.pulses.clone(), settings.keep_secs);
+        let waiting = Arc::<RecordQueue>::default();
+        let opened = Arc::<FilesCell>::default();
+        let pulses = home.pulses.clone();
+        let keep_secs = settings.keep_secs;
         let running = WriterGuard { waiting: Arc::clone(&waiting), opened: Arc::clone(&opened) };
         let builder = std::thread::Builder::new().name("audit".into());
         let spawned = if let Some(first) = in_background {

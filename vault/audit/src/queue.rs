@@ -72,7 +72,8 @@ impl RecordQueue {
         if pending.has_ended {
             return Err(QueueClosed);
         }
-        let (was_idle, now_secs) = (pending.is_idle(), clock::now().secs());
+        let was_idle = pending.is_idle();
+        let now_secs = clock::now().secs();
         calls.into_iter().for_each(|called| pending.take(now_secs, called));
         if was_idle && !pending.is_idle() || pending.is_urgent() {
             self.work.notify_one();
@@ -138,7 +139,8 @@ impl RecordQueue {
         let mut records = std::mem::replace(&mut pending.records, next);
         let now_secs = clock::now().secs();
         records.extend(pending.aggregator.take(now_secs, all));
-        let (flushes, is_ending) = (std::mem::take(&mut pending.flushes), pending.is_ending);
+        let flushes = std::mem::take(&mut pending.flushes);
+        let is_ending = pending.is_ending;
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
         if !flushes.is_empty() {
             records.extend(pending.repeats.take_early(now_secs));

@@ -184,8 +184,8 @@ impl Record {
         if self.outcome != 0 || self.touched.len() <= most {
             return vec![self];
         }
-        let (touched, versions) =
-            (std::mem::take(&mut self.touched), std::mem::take(&mut self.versions));
+        let touched = std::mem::take(&mut self.touched);
+        let versions = std::mem::take(&mut self.versions);
         let mut versions = versions.chunks(most);
         let mut removed: BTreeMap<_, _> = self.removed.drain(..).map(|one| (one.id, one)).collect();
         let part = |some: &[ObjectId]| {
@@ -364,7 +364,8 @@ mod tests {
     #[test]
     fn large_removal_keeps_each_name_with_its_object() {
         let touched: Vec<_> = (0..100).map(|n| ObjectId::from_entropy([n; 17])).collect();
-        let (kind, name) = (ObjectKind::Secret, "a".repeat(1_024));
+        let kind = ObjectKind::Secret;
+        let name = "a".repeat(1_024);
         let removed = touched.iter().map(|id| RemovedObject { kind, id: *id, name: name.clone() });
         let empty = Record::new(Timestamp::default(), Actor::CLUSTER, None);
         let parts = Record { removed: removed.collect(), touched, ..empty }.split();

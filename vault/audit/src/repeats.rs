@@ -104,7 +104,8 @@ impl Repeats {
             (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
             return window.counted.take().map(|record| *record);
         }
-        let (caller, added) = (allowance.map(|it| it.caller), key.versions.len());
+        let caller = allowance.map(|it| it.caller);
+        let added = key.versions.len();
         let own = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
         if added > 0 && own <= CALLER_VERSIONS_MAX && self.versions + added <= VERSIONS_MAX {
             self.versions += added;
@@ -211,7 +212,8 @@ mod tests {
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn queries_cannot_turn_every_repeat_into_a_record() {
-        let (mut repeats, mut written) = (Repeats::default(), 0);
+        let mut repeats = Repeats::default();
+        let mut written = 0;
         repeats.open(key(1), None, 0);
         for _ in 0..3_000 {
             count(&mut repeats, &key(1), 0);
@@ -249,14 +251,16 @@ mod tests {
 
     #[test]
     fn polling_thousands_of_secrets_stays_within_the_read_limit() {
-        let (mut repeats, mut bucket) = (Repeats::default(), TokenBucket::new(READS, 0));
+        let mut repeats = Repeats::default();
+        let mut bucket = TokenBucket::new(READS, 0);
         let rounds = (0..4 * LONG_WINDOW_SECS).step_by(300);
         for (secs, number) in rounds.flat_map(|secs| (0..3_000).map(move |number| (secs, number))) {
             let key = ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::LEAST, number)]);
             if !count(&mut repeats, &key, secs) {
                 assert!(bucket.has_tokens(secs), "at {secs}");
                 bucket.take(1);
-                let (caller, left) = (LimitKey::User(1), bucket.left(secs));
+                let caller = LimitKey::User(1);
+                let left = bucket.left(secs);
                 repeats.open(key, Some(ReadAllowance { caller, left }), secs);
             }
         }

@@ -98,7 +98,8 @@ fn in_parts(
 impl Rescue {
     pub(super) fn open(home: &AuditDirectory, log: Log, max_bytes: u64) -> Result<Self, LogError> {
         let writer = home.open_rescued(log, &mut |_| {})?;
-        let (mut used, mut newest) = (BTreeMap::<_, Usage>::new(), None);
+        let mut used = BTreeMap::<_, Usage>::new();
+        let mut newest = None;
         // Count in a separate pass, because opening the log also visits dropped records.
         for part in in_parts(&writer.chain, writer.chain.numbers()) {
             for record in part.map_err(super::files::failed("reading"))? {

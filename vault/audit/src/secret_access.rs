@@ -112,9 +112,12 @@ impl OpenDetails {
     /// Creates the details of a permitted open of a secret version in a task's files. The process
     /// is left unidentified.
     pub fn new(task: TaskId, service: ServiceId, held: HeldVersion) -> Self {
-        let (object, version) = (held.object.to_string(), held.version.into());
+        let object = held.object.to_string();
+        let version = held.version.into();
         let (program, reader, gap) = Default::default();
-        let (service, pid, uid) = (Some(service), 0, SEVERAL_USERS);
+        let service = Some(service);
+        let pid = 0;
+        let uid = SEVERAL_USERS;
         Self { task, service, object, version, pid, uid, program, is_refused: false, reader, gap }
     }
 
@@ -262,7 +265,8 @@ impl Shared {
         let mut waiting = self.waiting.lock();
         self.changed.wait_while(&mut waiting, |one| one.is_idle());
         self.changed.wait_while_for(&mut waiting, |one| !one.is_ending, FLUSH_INTERVAL);
-        let (records, is_ending) = (waiting.take(clock::now().secs()), waiting.is_ending);
+        let records = waiting.take(clock::now().secs());
+        let is_ending = waiting.is_ending;
         drop(waiting);
         if records.is_empty() {
             return !is_ending;

@@ -55,8 +55,8 @@ impl Sink {
                     .mode(0o600)
                     .custom_flags(flags)
                     .open(path)?;
-                let (before, text) =
-                    (file.metadata()?, lines.iter().map(|line| format!("{line}\n")));
+                let before = file.metadata()?;
+                let text = lines.iter().map(|line| format!("{line}\n"));
                 let written = file.write_all(text.collect::<Vec<_>>().concat().as_bytes());
                 if !before.is_file() {
                     return written;
@@ -138,12 +138,13 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
     let mut started = Vec::new();
     for name in NAMES {
         let sink = sinks.iter().find(|sink| sink.name() == name);
-        let (file, now) = (cursor_file(name), sink.map(ToString::to_string));
+        let file = cursor_file(name);
+        let now = sink.map(ToString::to_string);
         let stored = source.folder.read(&file).ok();
         let stored: Value =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        let (before, mut cursor) =
-            (stored["Sink"].as_str(), serde_json::from_value(stored["Cursor"].clone()).ok());
+        let before = stored["Sink"].as_str();
+        let mut cursor = serde_json::from_value(stored["Cursor"].clone()).ok();
         if before != now.as_deref() {
             let [before, now] = [before, now.as_deref()].map(|sink| sink.unwrap_or("none"));
             notice(format!("sink changed from {before} to {now}"));
@@ -156,7 +157,8 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let Some(sink) = sink else { continue };
         let state = Mutex::new(State { cursor, ..State::default() });
         let progress = Arc::new(Progress { sink: sink.clone(), state });
-        let (own, audit) = (Arc::clone(&progress), Arc::downgrade(&source));
+        let own = Arc::clone(&progress);
+        let audit = Arc::downgrade(&source);
         // The thread is never joined, because it could block in a write forever.
         std::thread::Builder::new().name("audit-sink".into()).spawn(move || own.run(&audit))?;
         started.push(progress);
@@ -208,7 +210,8 @@ impl Progress {
     /// Copies one batch, and returns whether there was anything to copy.
     fn copy(&self, audit: &Weak<Source>) -> io::Result<bool> {
         let state = self.state.lock();
-        let (before, checkpoint) = (state.cursor, state.checkpoint.clone());
+        let before = state.cursor;
+        let checkpoint = state.checkpoint.clone();
         drop(state);
         let Some(batch) = audit.upgrade().map(|shared| read(&shared.chains, before)) else {
             return Ok(false);
@@ -256,7 +259,8 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
 /// Formats a record with the fields of `coffer audit --format json` that do not depend on the
 /// cluster state.
 fn line(log: Log, record: &Record) -> Value {
-    let (actor, by) = (&record.actor, &record.attribution);
+    let actor = &record.actor;
+    let by = &record.attribution;
     let called = |number: u32| (!record.has_no_caller()).then_some(number);
     let outcome = match Code::from_i32(record.outcome.cast_signed()) {
         Code::Ok => "OK".to_owned(),

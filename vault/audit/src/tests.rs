@@ -55,7 +55,8 @@ fn large(call: Call, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
 
 /// Reads all records, in small pages.
 pub(crate) fn all_pages<T>(is_backwards: bool, read: impl Fn(Span) -> Page<T>) -> Vec<T> {
-    let (mut all, mut from) = (Vec::new(), if is_backwards { u64::MAX } else { 0 });
+    let mut all = Vec::new();
+    let mut from = if is_backwards { u64::MAX } else { 0 };
     loop {
         let mut page = read(Span { from, is_backwards, limit: 7 });
         all.append(&mut page.records);
@@ -100,7 +101,8 @@ fn replayed_entry_is_recorded_once() {
 #[test]
 fn rejected_change_is_truncated_and_logged_as_a_call() {
     let folder = coffer_testkit::folder();
-    let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 1_001]);
+    let audit = open(&folder);
+    let touched = vec![ObjectId::LEAST; 1_001];
     for (index, outcome) in [(1, 0), (2, 9)] {
         audit.record_applied(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
     }
@@ -159,7 +161,8 @@ fn identical_calls_are_merged_even_for_root() {
 
 #[test]
 fn filters_work_in_both_directions_and_after_restart() {
-    let (folder, now) = (coffer_testkit::folder(), clock::now());
+    let folder = coffer_testkit::folder();
+    let now = clock::now();
     let object = |number: u64| ObjectId::parse(&format!("{number:025}")).unwrap();
     let numbered = |index: u64| {
         let attribution =
@@ -245,7 +248,8 @@ fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
 #[test]
 fn flood_cannot_evict_records_of_other_identities() {
     for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
-        let (folder, mut audit) = (coffer_testkit::folder(), Audit::none());
+        let folder = coffer_testkit::folder();
+        let mut audit = Audit::none();
         // Each round overflows the log. The callers' shares must survive the restarts.
         for first in [1, 301, 601] {
             drop(audit);

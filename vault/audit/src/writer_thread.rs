@@ -64,7 +64,8 @@ impl WriterThread {
         };
         let mut open = |log| home.open(log, &mut note);
         let writers = [open(Log::Changes)?, open(Log::Reads)?, open(Log::Calls)?];
-        let (mut rescues, rescued) = (BTreeMap::new(), <[OnceLock<_>; 3]>::default());
+        let mut rescues = BTreeMap::new();
+        let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
             if home.has_rescued(log)? {
                 let rescue = Rescue::open(&home, log, size_limit(log, &settings))?;
@@ -73,7 +74,8 @@ impl WriterThread {
             }
         }
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
-        let (waiting, folder) = (Arc::clone(&running.waiting), Arc::clone(&home.place.folder));
+        let waiting = Arc::clone(&running.waiting);
+        let folder = Arc::clone(&home.place.folder);
         let source = Source { chains: chains.clone(), waiting, folder };
         let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
         let sinks = sinks.map_err(failed("starting the sinks of"))?;
@@ -101,7 +103,8 @@ impl WriterThread {
     }
 
     fn expire(&mut self, log: Log) {
-        let (keep_secs, bytes) = (self.settings.keep_secs, size_limit(log, &self.settings));
+        let keep_secs = self.settings.keep_secs;
+        let bytes = size_limit(log, &self.settings);
         let now_secs = self.running.waiting.trusted_secs.load(Ordering::Relaxed);
         let oldest_secs = now_secs.saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
         self.drop_records(log, log.of(&self.writers).older_than(oldest_secs), || {

@@ -136,7 +136,8 @@ impl Report {
         keep_secs: u64,
         now: Timestamp,
     ) -> Vec<Loss> {
-        let (chain, number) = (&self.chain, known.head.number);
+        let chain = &self.chain;
+        let number = known.head.number;
         let mut losses = Vec::new();
         if chain.head.number < number {
             losses.push(Loss::Cut(number));
@@ -319,7 +320,8 @@ mod tests {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
         };
-        let (mut heads, node) = (Heads::default(), Node { raft_id: Some(1), ..first.node });
+        let mut heads = Heads::default();
+        let node = Node { raft_id: Some(1), ..first.node };
         let mut publish = |node: &Node, last, earlier| {
             heads.publish(node, DAY_SECS, &[report(1, 0, last, earlier); 3], day(1));
             (heads.of(node).unwrap().chains[0].head.number, heads.findings.len())

@@ -212,7 +212,8 @@ impl Cluster {
             return Some(self.own_root());
         }
         let change = self.roots.change.as_ref().filter(|change| change.generation == generation)?;
-        let (certificate, key) = (change.certificate.as_str(), change.key.as_ref());
+        let certificate = change.certificate.as_str();
+        let key = change.key.as_ref();
         Some(Signer { generation, certificate, key, external: &change.external })
     }
 
@@ -331,7 +332,8 @@ mod tests {
         };
         let one = |kind| (SealedAt::Own(kind), kind, 1);
         let tokens = [one(Kind::WorkerToken), one(Kind::ManagerToken)];
-        let (still, first) = (cluster(None), (SealedAt::Root(Generation(1)), Kind::RootKey, 1));
+        let still = cluster(None);
+        let first = (SealedAt::Root(Generation(1)), Kind::RootKey, 1);
         assert_eq!(places(&still), [&[first][..], &tokens].concat());
         let mut changing = cluster(Some((RotationMode::Careful, Phase::Trusting)));
         let next = (SealedAt::Root(NEW), Kind::RootKey, 2);

@@ -388,7 +388,8 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         ));
     }
     if let Some(failed) = &facts.backups.failed {
-        let (host, reason) = (host(failed.node), &failed.reason);
+        let host = host(failed.node);
+        let reason = &failed.reason;
         all.push(warning(
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
@@ -402,7 +403,9 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
 /// still works and an operator has no way to clear them.
 fn audit(facts: &Facts, all: &mut Vec<Warning>) {
     for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.time.now.secs())) {
-        let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);
+        let name = &finding.hostname;
+        let log = finding.log.name();
+        let loss = finding.loss;
         let hint = match loss {
             Loss::Dropped(_) => {
                 "see why: coffer audit --call audit; if the log ran out of space, raise --audit-max-bytes"
@@ -572,11 +575,13 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
         if off.at_least_ns() < CLOCK_WARN_NS {
             continue;
         }
-        let (name, by) = (&manager.hostname, seconds(off));
+        let name = &manager.hostname;
+        let by = seconds(off);
         let way = if off.ahead_ns > 0 { "ahead of" } else { "behind" };
         // With two clocks, either could be wrong. Sort the names so that both managers report the
         // same text.
-        let (first, second) = (name.min(&facts.hostname), name.max(&facts.hostname));
+        let first = name.min(&facts.hostname);
+        let second = name.max(&facts.hostname);
         all.push(warning(
             off.at_least_ns() >= CLOCK_BAD_NS,
             if known.len() < 3 {

@@ -614,7 +614,9 @@ mod tests {
 
     #[test]
     fn documented_limits_match_the_constants() {
-        let (kib, mib, day) = (1 << 10, 1 << 20, 86_400);
+        let kib = 1 << 10;
+        let mib = 1 << 20;
+        let day = 86_400;
         for (row, value, documented) in [
             ("name of a secret", NAME_BYTES_MAX, 64),
             ("name of a service", SERVICE_NAME_BYTES_MAX, 63),

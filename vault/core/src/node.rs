@@ -254,8 +254,8 @@ impl Node {
     /// Returns whether an engine label's value, or its absence, is confirmed.
     pub fn has_confirmed_label(&self, key: &str) -> bool {
         let is_its = |known: &ConfirmedAttributes| {
-            let (known_label, reported) =
-                (known.labels.as_map().get(key), self.machine.labels.as_map());
+            let known_label = known.labels.as_map().get(key);
+            let reported = self.machine.labels.as_map();
             !known.hostname.is_empty() && known_label == reported.get(key)
         };
         self.confirmed.as_ref().is_none_or(is_its)
@@ -273,8 +273,10 @@ mod tests {
 
     #[test]
     fn description_must_be_short_and_printable() {
-        let (longest, too_long) = ("a".repeat(HOST_BYTES_MAX), "a".repeat(HOST_BYTES_MAX + 1));
-        let (most, bytes) = (MACHINE_LABEL_BYTES_MAX, MACHINE_LABEL_BYTES_MAX + 1);
+        let longest = "a".repeat(HOST_BYTES_MAX);
+        let too_long = "a".repeat(HOST_BYTES_MAX + 1);
+        let most = MACHINE_LABEL_BYTES_MAX;
+        let bytes = MACHINE_LABEL_BYTES_MAX + 1;
         for (os, label_bytes, refused) in [
             ("", 3, None),
             (longest.as_str(), most, None),

@@ -42,7 +42,8 @@ pub struct Plan {
 pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) -> Plan {
     let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
     let takes = |node: &&Arc<Node>| {
-        let (status, availability) = (node.status, node.availability);
+        let status = node.status;
+        let availability = node.availability;
         let is_open = (status, availability) == (NodeStatus::Ready, Availability::Active);
         is_open && runs_tasks(node)
     };
@@ -161,7 +162,8 @@ impl<'a> Planner<'a> {
     }
 
     fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
-        let (task, placement) = (&service.spec.task, &service.spec.placement);
+        let task = &service.spec.task;
+        let placement = &service.spec.placement;
         let held = || (self.state.initial_versions(task), self.state.values_changed_at(task));
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
@@ -283,7 +285,8 @@ impl<'a> Planner<'a> {
     /// Returns the tasks that should keep running on their nodes, and whether any others are still
     /// stopping.
     fn classify_tasks(&mut self, service: &Service, slot: &Slot<'a>) -> (Vec<&'a Arc<Task>>, bool) {
-        let (mut staying, mut is_ending) = (Vec::new(), false);
+        let mut staying = Vec::new();
+        let mut is_ending = false;
         for task in slot.live() {
             match self.eligibility_for(service, task.node) {
                 NodeEligibility::Gone if !self.state.is_awaited_by_rotation(task) => {
@@ -386,7 +389,9 @@ impl<'a> Planner<'a> {
         self.load.add(node);
         self.taken.add(node, task);
         own.add(node);
-        let (id, service, slot_number) = ((self.fresh)(), service.id, slot.number);
+        let id = (self.fresh)();
+        let service = service.id;
+        let slot_number = slot.number;
         let beside = slot.live().map(|task| task.id).collect();
         let new = NewTask { id, service, slot: slot_number, node, attempt, beside };
         self.push(TaskChange::Create(new));

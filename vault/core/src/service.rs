@@ -382,7 +382,8 @@ impl TaskSpec {
     pub fn validate_links(&self, options: &ContainerOptions) -> Result<(), SpecError> {
         for grant in self.files() {
             let Some(path) = grant.link() else { continue };
-            let (class, name) = (grant.class, grant.name.clone());
+            let class = grant.class;
+            let name = grant.name.clone();
             if container::is_reserved(&path) {
                 return Err(SpecError::LinkAmongFiles { class, name, path });
             }

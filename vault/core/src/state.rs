@@ -218,7 +218,9 @@ impl Stamp {
         name: impl Into<Arc<str>>,
         changes: Option<Arc<[Change]>>,
     ) {
-        let (index, at, name) = (self.index, self.at, name.into());
+        let index = self.index;
+        let at = self.at;
+        let name = name.into();
         self.events.push(Event { index, at, kind, action, id, name, changes, is_by_root: false });
     }
 }
@@ -392,7 +394,9 @@ impl State {
                 let task = self.tasks.get(id).filter(|task| !task.status.state.has_ended());
                 task.map(|task| {
                     let error = "its node is gone".to_owned();
-                    let (state, at, exit_code) = (TaskState::Orphaned, stamp.at, None);
+                    let state = TaskState::Orphaned;
+                    let at = stamp.at;
+                    let exit_code = None;
                     let status = TaskStatus { state, at, error, exit_code, ..task.status.clone() };
                     Task { status, held: Vec::new(), ..Task::clone(task) }
                 })
@@ -429,7 +433,10 @@ impl State {
         if !fits || is_filled || !self.nodes.contains(&node) || self.tasks.get(id).is_some() {
             return None;
         }
-        let (state, at, error, exit_code) = (TaskState::Assigned, stamp.at, String::new(), None);
+        let state = TaskState::Assigned;
+        let at = stamp.at;
+        let error = String::new();
+        let exit_code = None;
         Some(Task {
             id,
             service: service_id,
@@ -492,7 +499,8 @@ fn not_found(kind: impl Into<ObjectKind>, id: ObjectId) -> Refusal {
 }
 
 fn no_version(class: Class, object: &Versioned, version: &VersionRef) -> Refusal {
-    let (name, version) = (object.name.clone(), version.clone());
+    let name = object.name.clone();
+    let version = version.clone();
     Refusal::NoVersion { kind: class.into(), name, version }
 }
 

@@ -24,8 +24,8 @@ impl Timestamp {
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('Z').unwrap_or(text);
         let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
-        let ([year, month, day], [hour, minute, second]) =
-            (numbers(date, '-')?, numbers(time, ':')?);
+        let [year, month, day] = numbers(date, '-')?;
+        let [hour, minute, second] = numbers(time, ':')?;
         let small = |number: u16| u8::try_from(number).ok();
         let month = Month::try_from(small(month)?).ok()?;
         let date = Date::from_calendar_date(year.into(), month, small(day)?).ok()?;
@@ -155,8 +155,8 @@ impl fmt::Display for Timestamp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = OffsetDateTime::from_unix_timestamp_nanos(self.0.into());
         let at = at.expect("every timestamp is before the year 9999");
-        let ((year, month, day), (hour, minute, second, nanos)) =
-            (at.to_calendar_date(), at.to_hms_nano());
+        let (year, month, day) = at.to_calendar_date();
+        let (hour, minute, second, nanos) = at.to_hms_nano();
         let month = u8::from(month);
         write!(out, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
     }

@@ -63,7 +63,8 @@ pub(crate) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let [(owner, of_owner), (grpc, callers), (logins, strangers)] =
         [(); 3].map(|()| listener::incoming());
-    let (is_rootless, vault) = (daemon.is_rootless(), compat::CompatServer::new(&daemon));
+    let is_rootless = daemon.is_rootless();
+    let vault = compat::CompatServer::new(&daemon);
     let docker = Arc::new(docker(Arc::clone(&daemon), Arc::clone(&vault)));
     let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
@@ -80,7 +81,8 @@ pub(crate) async fn serve(
         let gate = authorize::GateLayer::new(Arc::clone(&daemon));
         serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
     };
-    let (stop, streams_max) = (stop.shared(), listener::STREAMS_PER_CONNECTION_MAX);
+    let stop = stop.shared();
+    let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
     // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
     // on Raft's threads.
     let logins = daemon.callers.spawn(server(strangers, STRANGER_STREAMS_MAX, pending().boxed()));
@@ -119,7 +121,8 @@ fn docker(
     vault: Arc<compat::CompatServer>,
 ) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
-    let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());
+    let quotas = quota::Quotas::default();
+    let lists = quota::Quotas::default();
     let calls = authorize::GateLayer::new(Arc::clone(&daemon))
         .layer(dispatch::Dispatch(Arc::clone(&daemon)));
     move |mut connection| {
@@ -138,9 +141,11 @@ fn docker(
             request
         });
         let engine = engine.clone().filter(|_| caller.owns_daemon());
-        let (calls, completions) = (Calls::new(calls), daemon.completions.clone());
+        let calls = Calls::new(calls);
+        let completions = daemon.completions.clone();
         let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
-        let (node, random) = (Arc::clone(&daemon), entropy::random);
+        let node = Arc::clone(&daemon);
+        let random = entropy::random;
         let node_state = Arc::new(move || node_state(&node));
         let backend = Backend { calls, node_state, engine, random, quota, lists, protect, vault };
         let serving = async move {

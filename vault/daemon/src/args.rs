@@ -254,7 +254,8 @@ impl Args {
     /// Returns this host's overrides for the API port.
     pub(crate) fn api(&self) -> HostOverride {
         let files = || {
-            let (ca, certificate) = (self.tls_ca.clone()?, self.tls_cert.clone()?);
+            let ca = self.tls_ca.clone()?;
+            let certificate = self.tls_cert.clone()?;
             Some(TlsFiles { ca, certificate, key: self.tls_key.clone()? })
         };
         HostOverride { addr: self.api_addr, names: self.api_name.clone(), files: files() }

@@ -72,7 +72,8 @@ impl MetricsServer {
 async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Output = ()>) {
     let reads = Arc::new(Semaphore::new(READS_WITHOUT_LEADER_MAX));
     let answer = move |path: String| {
-        let (daemon, reads) = (daemon.upgrade(), Arc::clone(&reads));
+        let daemon = daemon.upgrade();
+        let reads = Arc::clone(&reads);
         async move {
             match (daemon, path.as_str()) {
                 (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
@@ -81,7 +82,8 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
                     probe_response("alive", &probe::unhealthy(local_status(&daemon)))
                 }
                 (Some(daemon), "/readyz") => {
-                    let (standing, manager) = (local_status(&daemon), daemon.manager().ok());
+                    let standing = local_status(&daemon);
+                    let manager = daemon.manager().ok();
                     // Drop the reference before waiting, so that this request does not delay the
                     // daemon's shutdown.
                     drop(daemon);

@@ -377,12 +377,13 @@ impl Daemon {
         tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
         tokio::spawn(crate::webhook::notify(Arc::clone(&manager)));
-        let (place, silent_since) =
-            (self.manager_description(addr), self.engine_silent_since.clone());
+        let place = self.manager_description(addr);
+        let silent_since = self.engine_silent_since.clone();
         tokio::spawn(manager_address::announce(Arc::clone(&manager), place, silent_since));
         let stop = watch::Sender::new(false);
         self.seat_agent(RoleHandle::Manager(Arc::clone(&manager)));
-        let (tls, rpc_handler) = (Arc::clone(manager.tls()), manager.consensus().rpc_handler());
+        let tls = Arc::clone(manager.tls());
+        let rpc_handler = manager.consensus().rpc_handler();
         *self.manager.write() = Some(manager);
         let mut stopped = stop.subscribe();
         let Some(daemon) = self.own.upgrade() else { return };

@@ -72,7 +72,8 @@ impl Notifier {
         }
         let ClusterHealth { view, standing, facts, .. } = ClusterHealth::collect(manager).await;
         if let Some(webhook) = view.state.webhook() {
-            let (cluster, term) = (manager.membership().cluster, term_as_leader(&standing));
+            let cluster = manager.membership().cluster;
+            let term = term_as_leader(&standing);
             self.outbox.observe((cluster, webhook), &facts, term, self.secs());
         }
     }

@@ -53,7 +53,8 @@ pub async fn next(body: &mut Incoming) -> Result<Option<Bytes>, HttpError> {
 
 /// Reads a whole body of at most `bytes_max` bytes.
 pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Body, HttpError> {
-    let (mut parts, mut length) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut length = 0;
     while let Some(part) = next(&mut body).await? {
         length += part.len();
         if length > bytes_max {

@@ -77,7 +77,8 @@ pub trait Controller: Send + Sync + 'static {
 
 /// Runs a controller until consensus stops.
 pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
-    let (mut views, mut leads) = (manager.consensus().views(), manager.consensus().leads());
+    let mut views = manager.consensus().views();
+    let mut leads = manager.consensus().leads();
     loop {
         let view = views.borrow_and_update().clone();
         let is_leader = *leads.borrow_and_update();

@@ -292,7 +292,8 @@ impl Manager {
         dialer.update(|peers| peers.set_joined(peer.joined));
         let io = |file| move |source| ManagerError::Io { file, source };
         let snapshot_folder = folder.folder(SNAPSHOTS).map_err(io(SNAPSHOTS))?;
-        let (disk_key, context) = (Arc::new(disk_key), membership.context());
+        let disk_key = Arc::new(disk_key);
+        let context = membership.context();
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
         let log_location = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
@@ -504,7 +505,8 @@ impl Manager {
     /// repeated when the action is applied.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
         let judge = || {
-            let (actor, now) = (context.actor.as_ref(), self.now());
+            let actor = context.actor.as_ref();
+            let now = self.now();
             // This check can be slow, so use a view: locking the state would block new entries.
             let state = self.consensus.view().state;
             state.judge(&state.rights(actor, now), action, now)

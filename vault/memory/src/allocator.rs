@@ -166,7 +166,8 @@ mod tests {
         let mut heaps: libc::c_uint = 0;
         let mut length = size_of_val(&heaps);
         let name = c"opt.narenas".as_ptr();
-        let (found, nothing) = ((&raw mut heaps).cast(), std::ptr::null_mut());
+        let found = (&raw mut heaps).cast();
+        let nothing = std::ptr::null_mut();
         // SAFETY: the output has this option's type, and no new value is set.
         let refused =
             unsafe { tikv_jemalloc_sys::mallctl(name, found, &raw mut length, nothing, 0) };

@@ -190,7 +190,8 @@ impl Pages {
     }
 
     fn open(&mut self) -> io::Result<()> {
-        let (start, body) = (self.bytes.as_ptr().cast(), self.body());
+        let start = self.bytes.as_ptr().cast();
+        let body = self.body();
         // SAFETY: the range lies inside our own map.
         if unsafe { libc::mprotect(start, body, libc::PROT_READ | libc::PROT_WRITE) } != 0 {
             return Err(io::Error::last_os_error());

@@ -48,7 +48,8 @@ struct Map {
 
 impl Map {
     fn of(file: &impl AsRawFd, len: usize, rights: libc::c_int) -> io::Result<Self> {
-        let (nowhere, file) = (std::ptr::null_mut(), file.as_raw_fd());
+        let nowhere = std::ptr::null_mut();
+        let file = file.as_raw_fd();
         // SAFETY: this creates a new mapping at an address that the kernel chooses. The kernel
         // rejects a zero length.
         let start = unsafe { libc::mmap(nowhere, len, rights, libc::MAP_SHARED, file, 0) };

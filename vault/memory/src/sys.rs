@@ -148,7 +148,9 @@ pub fn default_signals() -> io::Result<()> {
 /// Returns a descriptor that becomes readable when a child exits, provided that `block_sigchld` has
 /// blocked the signal.
 pub fn sigchld_fd() -> io::Result<OwnedFd> {
-    let (new_fd, set, flags) = (-1, child_signal(), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
+    let new_fd = -1;
+    let set = child_signal();
+    let flags = libc::SFD_CLOEXEC | libc::SFD_NONBLOCK;
     // SAFETY: the set is initialized and is only read.
     let answer = unsafe { libc::signalfd(new_fd, &raw const set, flags) };
     checked(answer.into())?;
@@ -159,7 +161,8 @@ pub fn sigchld_fd() -> io::Result<OwnedFd> {
 /// Blocks or unblocks `SIGCHLD`. Children inherit the mask, so it must be unblocked while one is
 /// spawned.
 pub fn block_sigchld(is_held: bool) -> io::Result<()> {
-    let (how, set) = (if is_held { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK }, child_signal());
+    let how = if is_held { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
+    let set = child_signal();
     // SAFETY: the set is initialized and is only read, and the old mask is not requested.
     checked(unsafe { libc::sigprocmask(how, &raw const set, std::ptr::null_mut()) }.into())
 }
@@ -196,7 +199,8 @@ pub fn release_free_memory() {
     // SAFETY: this jemalloc command has no input or output and does not affect memory in use. The
     // result is ignored because the pages are released shortly afterward anyway.
     unsafe {
-        let (unread, unwritten) = (std::ptr::null_mut(), std::ptr::null_mut());
+        let unread = std::ptr::null_mut();
+        let unwritten = std::ptr::null_mut();
         tikv_jemalloc_sys::mallctl(PURGE_ALL.as_ptr(), unread, std::ptr::null_mut(), unwritten, 0)
     };
     #[cfg(target_env = "gnu")]
@@ -248,7 +252,8 @@ pub fn signal_process(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
 
 /// Makes `descriptor` refer to the same open file as `by`, transparently to its users.
 pub fn replace_file(descriptor: BorrowedFd<'_>, by: BorrowedFd<'_>) -> io::Result<()> {
-    let (old, new) = (by.as_raw_fd(), descriptor.as_raw_fd());
+    let old = by.as_raw_fd();
+    let new = descriptor.as_raw_fd();
     // SAFETY: both descriptors are open for the whole call. `descriptor` stays open and keeps its
     // owner, and only the file behind it changes, as intended.
     checked(unsafe { libc::dup3(old, new, libc::O_CLOEXEC) }.into())
@@ -268,8 +273,10 @@ pub fn clone_fuse_device(fresh: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io:
 pub fn make_mount_read_only(mount: BorrowedFd<'_>) -> io::Result<()> {
     /// The kernel's `struct mount_attr`, version 0: set, clear, propagation, user namespace.
     const READ_ONLY: [u64; 4] = [libc::MOUNT_ATTR_RDONLY, 0, 0, 0];
-    let (itself, flags) = (c"".as_ptr(), libc::AT_EMPTY_PATH);
-    let (attributes, bytes) = (READ_ONLY.as_ptr(), size_of_val(&READ_ONLY));
+    let itself = c"".as_ptr();
+    let flags = libc::AT_EMPTY_PATH;
+    let attributes = READ_ONLY.as_ptr();
+    let bytes = size_of_val(&READ_ONLY);
     // SAFETY: the descriptor is open for the whole call. The path and attributes are read-only
     // constants, and the size matches the attributes.
     checked(unsafe {

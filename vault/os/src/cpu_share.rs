@@ -88,7 +88,8 @@ impl Paces {
 
     pub fn of(&self, key: LimitKey) -> Pace {
         let new = || {
-            let (paid_at, line) = (Instant::now(), Arc::new(Semaphore::new(1)));
+            let paid_at = Instant::now();
+            let line = Arc::new(Semaphore::new(1));
             Mutex::new(Account { paid_at, is_slow: false, running: 0, line })
         };
         Pace { account: self.by_caller.of(key, new), threads: self.threads, rest: None }
@@ -130,7 +131,8 @@ impl Pace {
             return step(context);
         }
         let is_slow = ready!(self.poll_turn(context));
-        let (start, cpu_before) = (Instant::now(), thread_cpu_time());
+        let start = Instant::now();
+        let cpu_before = thread_cpu_time();
         let step = || if is_slow { block_in_place(|| step(context)) } else { step(context) };
         IS_CHARGING.set(true);
         let polled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(step));
@@ -223,7 +225,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiting_steps_are_not_all_woken_at_once() {
-        let (paces, polls) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
+        let paces = Paces::new(1);
+        let polls = Arc::new(AtomicUsize::new(0));
         let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
         futures_util::future::join_all((0..100).map(start)).await;
         let polls = polls.load(Ordering::Relaxed);
@@ -245,7 +248,8 @@ mod tests {
 
     #[tokio::test]
     async fn busy_caller_does_not_starve_another() {
-        let (paces, done) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
+        let paces = Paces::new(1);
+        let done = Arc::new(AtomicUsize::new(0));
         let call = async |done: Arc<AtomicUsize>| {
             std::thread::sleep(5 * BURST);
             done.fetch_add(1, Ordering::Relaxed);

@@ -149,7 +149,8 @@ impl ProcessGroup {
             kill_process_group(pid, Signal::KILL).ok();
             Ok::<_, FilterError>(())
         };
-        let (stdout, stderr) = (read(piped(child.stdout.take())), read(piped(child.stderr.take())));
+        let stdout = read(piped(child.stdout.take()));
+        let stderr = read(piped(child.stderr.take()));
         let (stdout, stderr, (), ()) = tokio::try_join!(stdout, stderr, write, exit)?;
         let status = child.wait()?;
         self.leader = None;

@@ -16,7 +16,8 @@ pub fn enter() -> Result<(), RootlessError> {
 }
 
 fn enter_namespaces() -> io::Result<()> {
-    let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     coffer_memory::sys::unshare_user()?;
     coffer_memory::sys::unshare_mounts()?;
     fs::write("/proc/self/setgroups", "deny")?;

@@ -279,7 +279,8 @@ mod tests {
     #[test]
     fn key_file_must_be_private_and_not_a_symlink() {
         let folder = coffer_testkit::folder();
-        let (path, link) = (folder.path().join("key"), folder.path().join("link"));
+        let path = folder.path().join("key");
+        let link = folder.path().join("link");
         fs::write(&path, "key").unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         for mode in [0o600, 0o400] {
@@ -301,7 +302,8 @@ mod tests {
     #[test]
     fn symlink_or_file_is_rejected_as_state_directory() {
         let folder = coffer_testkit::folder();
-        let (real, link) = (folder.path().join("real"), folder.path().join("link"));
+        let real = folder.path().join("real");
+        let link = folder.path().join("link");
         fs::DirBuilder::new().mode(0o700).create(&real).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
         let file = folder.path().join("file");

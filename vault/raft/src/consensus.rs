@@ -150,20 +150,26 @@ pub struct Consensus {
 impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
     pub async fn start(start: ConsensusOptions) -> Result<Self, StartError> {
-        let (own, keys) = (start.envelope(), start.keys);
-        let (folder, audit, cluster) = (start.snapshot_folder, start.audit.clone(), start.cluster);
+        let own = start.envelope();
+        let keys = start.keys;
+        let folder = start.snapshot_folder;
+        let audit = start.audit.clone();
+        let cluster = start.cluster;
         let context = SnapshotContext { folder, keys: Arc::clone(&keys), audit, cluster };
         let mut watched: Vec<_> = start.audit.pulses();
         let snapshots = Arc::clone(&context.folder);
         let machine = Machine::restore(context)?;
-        let (views, events) = (machine.views(), machine.events());
+        let views = machine.views();
+        let events = machine.events();
         let stamps = Arc::clone(&machine.stamps);
         let digests = machine.digests.clone();
         let conflict = Conflict::load(Arc::clone(&start.log_location.mark.folder));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
-        let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
+        let entropy = Box::new(entropy::random::<32>);
+        let pulse = Pulse::default();
         let hooks = WriterHooks { entropy, fault: start.fault, pulse };
-        let (place, options) = (start.log_location, start.log_options);
+        let place = start.log_location;
+        let options = start.log_options;
         let opened = open_log(place, start.log_key, options, hooks, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         let store = log.clone();
@@ -218,7 +224,8 @@ impl Consensus {
         let reads = Reads::start(raft.clone(), peers.clone());
         tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.followers.clone()));
         let leader_since = LastEventTime::new();
-        let (leads, log) = (watch_leadership(&raft, leader_since.clone()), log_keys);
+        let leads = watch_leadership(&raft, leader_since.clone());
+        let log = log_keys;
         Ok(Self {
             raft,
             batcher,

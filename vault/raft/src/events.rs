@@ -182,7 +182,8 @@ mod tests {
         );
         events.push(14, vec![event(14)]);
         for limit in 1..=8 {
-            let (mut place, mut delivered) = (EventCursor::after(10), Vec::new());
+            let mut place = EventCursor::after(10);
+            let mut delivered = Vec::new();
             for _ in 0..8 {
                 let (some, next) = events.since(place, limit).unwrap();
                 assert!(some.len() <= limit, "{limit}");

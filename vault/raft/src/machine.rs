@@ -202,7 +202,8 @@ impl Machine {
         if !is_expensive {
             return Ok(self.apply_one(entry, done));
         }
-        let (mut next, mut results) = (self.published.borrow().clone(), std::mem::take(done));
+        let mut next = self.published.borrow().clone();
+        let mut results = std::mem::take(done);
         let applied =
             simulation::blocking(move || (next.apply(entry, &mut results), next, results));
         let (outcome, mut view, results) = applied.await?;
@@ -317,7 +318,9 @@ impl View {
 
     /// Applies a command, and produces an audit record if a client requested it.
     fn command(&mut self, index: u64, command: Command, done: &mut ApplyEffects) -> Outcome {
-        let (at, request, actor) = (command.at, command.request, command.actor.clone());
+        let at = command.at;
+        let request = command.request;
+        let actor = command.actor.clone();
         let is_purge = command.action.purges_deleted();
         let is_asked = actor.is_some()
             || matches!(
@@ -396,7 +399,8 @@ impl RaftStateMachine<Types> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut answers, mut done) = (Vec::new(), ApplyEffects::default());
+        let mut answers = Vec::new();
+        let mut done = ApplyEffects::default();
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Some(entry.log_id.index());
@@ -432,7 +436,8 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
         let SnapshotFile { folder, name: came_as, draft: _draft, read } = snapshot;
-        let (ring, cluster) = (self.context.keys.ring(), self.context.cluster);
+        let ring = self.context.keys.ring();
+        let cluster = self.context.cluster;
         let again = || read_view(&came_as, folder.as_ref(), &ring, cluster);
         let view = read.map_or_else(again, |view| Ok(*view)).map_err(io::Error::other)?;
         if view.meta() != *meta {
@@ -444,7 +449,8 @@ impl RaftStateMachine<Types> for Machine {
         let folder = Arc::clone(&self.context.folder);
         *self.newest.lock() =
             Some((meta.clone(), SnapshotFile { folder, name, draft: None, read: None }));
-        let (index, at) = (view.state.index(), view.state.clock());
+        let index = view.state.index();
+        let at = view.state.clock();
         view.report_time(&self.stamps);
         self.published.send_replace(view);
         self.events.restart(index, at);
@@ -468,11 +474,12 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (view, context) = (self.view.clone(), Arc::clone(&self.context));
+        let view = self.view.clone();
+        let context = Arc::clone(&self.context);
         let name = simulation::blocking(move || write_view(&view, &context)).await??;
         let folder = Arc::clone(&self.context.folder);
-        let (meta, snapshot) =
-            (self.view.meta(), SnapshotFile { folder, name, draft: None, read: None });
+        let meta = self.view.meta();
+        let snapshot = SnapshotFile { folder, name, draft: None, read: None };
         *self.newest.lock() = Some((meta.clone(), snapshot.clone()));
         Ok(Snapshot { meta, snapshot })
     }
@@ -605,7 +612,8 @@ impl ViewRestorer {
 
     /// Returns the view, or the actual and expected record counts if they differ.
     pub(super) fn finish(self) -> Result<View, (u64, u64)> {
-        let (found, expected) = (self.records, self.expected.unwrap_or(u64::MAX));
+        let found = self.records;
+        let expected = self.expected.unwrap_or(u64::MAX);
         if found != expected {
             return Err((found, expected));
         }

@@ -162,7 +162,8 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, st
 
 /// Sends a round of heartbeats, and returns the members that respond, including the leader.
 pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
-    let (start, own) = (tokio::time::Instant::now(), *raft.node_id());
+    let start = tokio::time::Instant::now();
+    let own = *raft.node_id();
     let answered_within = |millis: u64| -> BTreeSet<u64> {
         let members = raft_status(raft).members.into_iter();
         let members =
@@ -201,7 +202,8 @@ pub(super) fn wait_until_voter(
     progress: LastEventTime,
     idle_limit: Duration,
 ) -> impl Future<Output = bool> + use<> {
-    let (own, mut metrics) = (*raft.node_id(), raft.server_metrics());
+    let own = *raft.node_id();
+    let mut metrics = raft.server_metrics();
     let is_voter = move |metrics: &ServerMetrics| {
         let sets = metrics.committed_membership_config.membership().get_joint_config();
         matches!(sets.as_slice(), [voters] if voters.contains(&own))
@@ -330,7 +332,8 @@ mod tests {
 
     #[test]
     fn adding_one_voter_needs_a_joint_membership() {
-        let (before, next) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3]));
+        let before = BTreeSet::from([1, 2]);
+        let next = BTreeSet::from([1, 2, 3]);
         let current = Membership::new_with_defaults(vec![before.clone()], [3]);
         let joint = joint_membership(&current, &next).unwrap().unwrap();
         assert_eq!(joint_membership(&joint, &next).unwrap(), None);

@@ -51,7 +51,8 @@ pub(super) fn open_log(
     hooks: WriterHooks,
     applied: Option<u64>,
 ) -> Result<OpenedLog, StartError> {
-    let (mut unapplied, mut unreadable) = (0, None);
+    let mut unapplied = 0;
+    let mut unreadable = None;
     let mut visit = |at: log::Position, bytes: &[u8]| {
         if applied.is_none_or(|applied| at.index > applied) {
             unapplied += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -65,6 +66,7 @@ pub(super) fn open_log(
     }
     let torn = recovered.torn.take();
     let keys = LogKeys { reader: writer.reader(), renewal: writer.renewal() };
-    let (log, segment_bytes) = (LogStore::new(recovered, writer)?, options.segment_bytes);
+    let log = LogStore::new(recovered, writer)?;
+    let segment_bytes = options.segment_bytes;
     Ok(OpenedLog { log, keys, unapplied, torn, segment_bytes })
 }

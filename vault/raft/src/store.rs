@@ -111,7 +111,8 @@ impl LogStore {
             cache.push(Cached { entry, bytes: bytes.len(), append: 0 });
         }
         let reader = writer.reader();
-        let (cache, appended) = (Mutex::new(cache), AtomicU64::new(0));
+        let cache = Mutex::new(cache);
+        let appended = AtomicU64::new(0);
         let flushed = Arc::new(AtomicU64::new(0));
         Ok(Self(Arc::new(Shared { cache, writer, reader, appended, flushed })))
     }
@@ -193,7 +194,8 @@ impl LogStore {
         if from_disk.is_empty() {
             return Ok(cached);
         }
-        let (reader, wanted) = (self.0.reader.clone(), from_disk.clone());
+        let reader = self.0.reader.clone();
+        let wanted = from_disk.clone();
         let read = move || {
             let read = reader.read(wanted, bytes_max)?;
             let entry =

@@ -165,7 +165,8 @@ fn watchers_wake_only_for_workload_changes() {
 fn received_snapshot_is_installed_from_temporary_file() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let (one, other) = (coffer_testkit::folder(), coffer_testkit::folder());
+        let one = coffer_testkit::folder();
+        let other = coffer_testkit::folder();
         let (_log, mut machine) = stores(&one).unwrap();
         let create = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
         machine.apply_one(entry(1, create), &mut ApplyEffects::default());
@@ -189,7 +190,8 @@ fn received_snapshot_is_installed_from_temporary_file() {
 }
 
 fn member(n: u8) -> ListedManager {
-    let (id, addr) = (NodeId::from_entropy([n; 17]), format!("192.0.2.{n}:2377"));
+    let id = NodeId::from_entropy([n; 17]);
+    let addr = format!("192.0.2.{n}:2377");
     ListedManager { id, raft_id: n.into(), addr, keys: vec![KeyPin([n; 32])] }
 }
 
@@ -344,13 +346,15 @@ async fn retry_fails_after_raft_stops() {
 fn restored_state_starts_with_one_new_manager() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let (folder, other) = (coffer_testkit::folder(), coffer_testkit::folder());
+        let folder = coffer_testkit::folder();
+        let other = coffer_testkit::folder();
         let before = consensus(&folder).await;
         before.bootstrap(member(1)).await.unwrap();
         before.lead().await.unwrap();
         let create = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
         before.propose(create).await.unwrap();
-        let (view, term) = (before.read().await.unwrap(), before.raft_status().term);
+        let view = before.read().await.unwrap();
+        let term = before.raft_status().term;
         before.stop().await;
 
         let raft_id = view.applied_index() + 1;

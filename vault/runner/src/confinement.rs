@@ -212,7 +212,9 @@ mod tests {
     use super::*;
 
     fn confiner(is_v2: bool, controllers: &[Controller]) -> Confiner {
-        let (mount, base, controllers) = ("/c".into(), "/c/unit".into(), controllers.to_vec());
+        let mount = "/c".into();
+        let base = "/c/unit".into();
+        let controllers = controllers.to_vec();
         let hierarchies = vec![Hierarchy { mount, base, is_v2, controllers, closes_ports: is_v2 }];
         Confiner {
             has_seccomp: true,

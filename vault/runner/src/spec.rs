@@ -161,8 +161,8 @@ impl CheckedSpec {
     /// Reads the spec from the file passed to a helper, rewinding it in case it has already been
     /// read.
     pub(super) fn read(mut file: File) -> Option<Self> {
-        let (bound, mut bytes) =
-            (u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1), Vec::new());
+        let bound = u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1);
+        let mut bytes = Vec::new();
         file.rewind().and_then(|()| file.take(bound).read_to_end(&mut bytes)).ok()?;
         Self::decode(&bytes).ok()
     }

@@ -140,7 +140,8 @@ impl Supervisor {
     /// Sends the saved entries to a new daemon. Uses a separate thread, because the daemon may be
     /// slow to read them.
     fn hand_over(&self, socket: &OwnedFd) -> io::Result<()> {
-        let (socket, kept) = (socket.try_clone()?, self.kept.clone());
+        let socket = socket.try_clone()?;
+        let kept = self.kept.clone();
         let send_entries = move || {
             for (key, entry) in kept {
                 let word = SupervisorMessage::Keep { key, note: entry.note.clone() };
@@ -166,8 +167,10 @@ impl Supervisor {
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        let (mut is_open, mut look_at) = (true, Instant::now() + STUCK_CHECK_INTERVAL);
-        let (mut was_stuck, mut waits) = (false, false);
+        let mut is_open = true;
+        let mut look_at = Instant::now() + STUCK_CHECK_INTERVAL;
+        let mut was_stuck = false;
+        let mut waits = false;
         loop {
             let status = reap(daemon);
             if status.is_some() || waits {

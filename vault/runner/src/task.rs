@@ -153,7 +153,8 @@ impl RunningTask {
         let Helper { requests, exit, probed, stdout, stderr, socket, reports: _ } = helper;
         let output = output_of(stdout.into(), stderr.into());
         let output = output.map_err(|error| LaunchError::Helper(error.into_errno()))?;
-        let (output, socket) = (Some(output), Some(socket));
+        let output = Some(output);
+        let socket = Some(socket);
         Ok(Self { requests, exit, probed, init_pid, output, socket })
     }
 

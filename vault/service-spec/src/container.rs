@@ -132,7 +132,8 @@ pub fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
         u16::try_from(number).map_err(|_| MessageError::Range { field: "a port number" })
     };
     let protocol = word("a port's protocol", port.protocol)?;
-    let (target, published) = (number(port.target)?, number(port.published)?);
+    let target = number(port.target)?;
+    let published = number(port.published)?;
     Ok(Port { protocol, target, published, is_mesh: port.is_mesh })
 }
 
@@ -225,14 +226,16 @@ pub(super) fn read(
     dns.only(&["Nameservers", "Search", "Options"])?;
     let resources = task.object("Resources")?;
     resources.only(&["Limits", "Reservations"])?;
-    let (limits, reserved) = (resources.object("Limits")?, resources.object("Reservations")?);
+    let limits = resources.object("Limits")?;
+    let reserved = resources.object("Reservations")?;
     limits.only(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.only(&["NanoCPUs", "MemoryBytes"])?;
     let amount =
         |of: JsonObject<'_>, name: &str| Ok::<_, RequestJsonError>(of.number(name)?.unwrap_or(0));
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
     let ulimit = |ulimit: JsonObject<'_>| {
-        let (soft, hard) = (ulimit.signed("Soft")?, ulimit.signed("Hard")?);
+        let soft = ulimit.signed("Soft")?;
+        let hard = ulimit.signed("Hard")?;
         Ok::<_, RequestJsonError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
     };
     let (network, networks) = read_networks(task, service)?;
@@ -285,7 +288,8 @@ fn labels(given: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError>
 /// later validation rejects it.
 fn hosts_from(line: &str) -> Vec<String> {
     let mut words = line.split_whitespace();
-    let (address, first) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let address = words.next().unwrap_or_default();
+    let first = words.next().unwrap_or_default();
     [first].into_iter().chain(words).map(|name| format!("{name}:{address}")).collect()
 }
 
@@ -351,7 +355,8 @@ fn read_ports(
             let number = port.number(name)?.unwrap_or(0);
             u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
         };
-        let (target, published) = (number("TargetPort")?, number("PublishedPort")?);
+        let target = number("TargetPort")?;
+        let published = number("PublishedPort")?;
         let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
             "" | "ingress" => true,
             "host" => false,

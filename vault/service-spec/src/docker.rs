@@ -292,7 +292,8 @@ pub fn read(
         let what = "a service runtime other than container";
         return Err(RequestJsonError::Unsupported(what.to_owned()));
     }
-    let (mut warnings, described) = (Vec::new(), template.object("ContainerSpec")?);
+    let mut warnings = Vec::new();
+    let described = template.object("ContainerSpec")?;
     let mut task = read_task(described, before.map(|spec| spec.task.as_ref()))?;
     let options = container::read(described, template, given, &mut warnings)?;
     let mut start = Start {
@@ -302,7 +303,8 @@ pub fn read(
         ..Start::default()
     };
     warnings.extend(start.drop_streams_of_command().map(str::to_owned));
-    let (entrypoint, arguments) = (described.texts("Command")?, described.texts("Args")?);
+    let entrypoint = described.texts("Command")?;
+    let arguments = described.texts("Args")?;
     let entrypoint = if start.image.is_empty() {
         // A host command has no separate entry point.
         task.command = entrypoint.into_iter().chain(arguments).collect();
@@ -391,7 +393,8 @@ fn read_task(
     before: Option<&TaskSpec>,
 ) -> Result<TaskSpec, RequestJsonError> {
     given.only(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
-    let (none, default) = (TaskSpec::default(), Stop::default());
+    let none = TaskSpec::default();
+    let default = Stop::default();
     let before = before.unwrap_or(&none);
     let mut task = TaskSpec {
         env: given.texts("Env")?,
@@ -468,9 +471,12 @@ fn read_grant(
     let [id, name, version, env, field] =
         ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{of}{part}"));
     given.only(&["File", &id, &name, &version, &env, &field])?;
-    let (file, version) = (given.object("File")?, given.text(&version)?);
+    let file = given.object("File")?;
+    let version = given.text(&version)?;
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
-    let (target, uid, gid) = (file.text("Name")?, file.text("UID")?, file.text("GID")?);
+    let target = file.text("Name")?;
+    let uid = file.text("UID")?;
+    let gid = file.text("GID")?;
     let file = RawFileOptions {
         target: &target,
         uid: &uid,
@@ -485,7 +491,9 @@ fn read_grant(
     let grant = Grant { variable: parsed(given, &env, VariableName::parse)?, field, ..grant };
     let is_same = |known: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
-        let (uid, gid, known) = (owner(known.uid), owner(known.gid), known.clone());
+        let uid = owner(known.uid);
+        let gid = owner(known.gid);
+        let known = known.clone();
         let is_said = !version.is_empty();
         let version = if is_said { known.version.clone() } else { grant.version.clone() };
         let variable = known.variable.clone().filter(|_| grant.variable.is_some());

@@ -154,14 +154,16 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
 
 fn image_to(image: &Image) -> spec::Image {
     let Image { reference, entrypoint, user, options } = image;
-    let (reference, user) = (reference.to_string(), user.as_str().to_owned());
+    let reference = reference.to_string();
+    let user = user.as_str().to_owned();
     let options = container::to_message(options);
     spec::Image { reference, entrypoint: entrypoint.clone(), user, options }
 }
 
 fn image_from(image: spec::Image) -> Result<Image, MessageError> {
     let spec::Image { reference, entrypoint, user, options } = image;
-    let (reference, user) = (ImageRef::parse(&reference)?, ImageUser::parse(&user)?);
+    let reference = ImageRef::parse(&reference)?;
+    let user = ImageUser::parse(&user)?;
     let options = options.map(container::from_message).transpose()?.unwrap_or_default();
     Ok(Image { reference, entrypoint, user, options })
 }

@@ -353,7 +353,8 @@ fn add_slot(
 /// Decrypts a slot into `key`, which is zeroed on failure.
 fn open_slot(slot: &[u8], under: &[u8; KEY_BYTES], key: &mut [u8]) -> bool {
     key.copy_from_slice(&slot[32..64]);
-    let (nonce, tag) = (array(slot, SLOT_HEAD), array::<16>(slot, 64));
+    let nonce = array(slot, SLOT_HEAD);
+    let tag = array::<16>(slot, 64);
     let is_open = decrypt(under, nonce, &associated(slot), Tag::from(tag), key);
     wipe_stack();
     if !is_open {

@@ -45,7 +45,8 @@ impl Keys {
         disk_key: Arc<DiskKey>,
         context: Vec<u8>,
     ) -> Self {
-        let (ring, changing) = (RwLock::new(Arc::new(ring)), Mutex::new(()));
+        let ring = RwLock::new(Arc::new(ring));
+        let changing = Mutex::new(());
         Self { ring, changing, folder, disk_key, context }
     }
 

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn writer_is_throttled_to_its_rate() {
-        let (mut pace, start) = (Pace::new(1_000_000), Instant::now());
+        let mut pace = Pace::new(1_000_000);
+        let start = Instant::now();
         for _ in 0..5 {
             pace.wait_for(10_000);
         }

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn peer_file_round_trips_and_rejects_corruption() {
-        let (cluster, node) = (ClusterId::from_entropy([1; 17]), NodeId::from_entropy([2; 17]));
+        let cluster = ClusterId::from_entropy([1; 17]);
+        let node = NodeId::from_entropy([2; 17]);
         let mut keys = PeerKeys::generate().unwrap();
         let first = keys.current.pin();
         let own = Membership { cluster, node, raft_id: 1, recovery_epoch: 1 };

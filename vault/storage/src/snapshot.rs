@@ -124,8 +124,11 @@ impl SnapshotWriter {
         file.write_at(0, &head)?;
         let sealing = Sealing::new(key, cluster, head);
         let offset = as_u64(HEAD_BYTES);
-        let (name, pace) = (name.to_owned(), Pace::new(BYTES_PER_SECOND));
-        let (piece, buffer, flushed) = (0, Vec::new(), 0);
+        let name = name.to_owned();
+        let pace = Pace::new(BYTES_PER_SECOND);
+        let piece = 0;
+        let buffer = Vec::new();
+        let flushed = 0;
         let mut writer = Self { folder, name, file, sealing, offset, piece, buffer, flushed, pace };
         writer.start_piece();
         Ok(writer)
@@ -345,7 +348,8 @@ mod tests {
     fn reordered_pieces_are_rejected() {
         let bytes = file_of(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());
         let piece = PIECE_HEAD + 4 + 140_000 + TAG;
-        let (first, second) = (HEAD_BYTES, HEAD_BYTES + piece);
+        let first = HEAD_BYTES;
+        let second = HEAD_BYTES + piece;
         let mut swapped = bytes.clone();
         swapped[first..second].copy_from_slice(&bytes[second..second + piece]);
         swapped[second..second + piece].copy_from_slice(&bytes[first..second]);

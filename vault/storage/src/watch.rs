@@ -33,7 +33,8 @@ struct PulseState {
 
 impl Default for Pulse {
     fn default() -> Self {
-        let (origin, since) = (Instant::now(), AtomicU64::new(0));
+        let origin = Instant::now();
+        let since = AtomicU64::new(0);
         Self(Arc::new(PulseState { origin, since, flushes: Histogram::default() }))
     }
 }

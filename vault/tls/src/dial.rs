@@ -72,7 +72,8 @@ fn connector(
 ) -> tower::util::BoxService<tonic::transport::Uri, TokioIo<Connected>, io::Error> {
     let addr = addr.to_owned();
     tower::util::BoxService::new(tower::service_fn(move |_| {
-        let (config, addr) = (Arc::clone(&config), addr.clone());
+        let config = Arc::clone(&config);
+        let addr = addr.clone();
         async move { connect(config, addr, name.to_owned()).await.map(TokioIo::new) }
     }))
 }
@@ -178,7 +179,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_dial_delays_the_next_attempt() {
-        let (pace, pause) = (Arc::<DialBackoff>::default(), Duration::from_millis(DIAL_PAUSE_MS));
+        let pace = Arc::<DialBackoff>::default();
+        let pause = Duration::from_millis(DIAL_PAUSE_MS);
         let took = fail_dials(&pace, 6).await;
         assert!(took >= 5 * pause, "{took:?}");
     }

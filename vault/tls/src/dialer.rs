@@ -180,8 +180,10 @@ impl Dialer {
     pub fn channel(&self, node_id: &str, lane: Lane) -> Channel {
         let mut directory = self.directory.lock();
         let channel = directory.channels.entry((node_id.to_owned(), lane)).or_insert_with(|| {
-            let (tls, directory) = (self.tls.clone(), Arc::downgrade(&self.directory));
-            let (node_id, pace) = (node_id.to_owned(), Arc::new(DialBackoff::default()));
+            let tls = self.tls.clone();
+            let directory = Arc::downgrade(&self.directory);
+            let node_id = node_id.to_owned();
+            let pace = Arc::new(DialBackoff::default());
             let endpoint = endpoint().executor(self.runtime.clone());
             endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
                 let client = tls.as_ref().and_then(|tls| tls.peer_client());
@@ -252,7 +254,8 @@ mod tests {
 
     #[test]
     fn old_address_is_not_reused_after_repromotion() {
-        let (dialer, id) = (Dialer::nowhere(), NodeId::from_entropy([1; 17]));
+        let dialer = Dialer::nowhere();
+        let id = NodeId::from_entropy([1; 17]);
         dialer.set_address(id, 7, "192.0.2.1:2377");
         let promoted =
             ListedManager { id, raft_id: 9, addr: "192.0.2.2:2377".into(), keys: vec![] };

@@ -327,7 +327,8 @@ mod tests {
 
     #[tokio::test]
     async fn nodes_from_another_cluster_are_rejected() {
-        let (here, there) = (Tls::new(&credentials("node1")).unwrap(), credentials("node1"));
+        let here = Tls::new(&credentials("node1")).unwrap();
+        let there = credentials("node1");
         let stranger = Tls::new(&there).unwrap();
         assert_eq!(handshake(&here, stranger.client(), "node1").await, None);
         assert_eq!(handshake(&here, joining(&there.roots).unwrap(), "swarm-ca").await, None);

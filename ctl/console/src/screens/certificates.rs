@@ -50,7 +50,8 @@ impl TimelinePage {
     /// Returns the address, title and count of each tab that is not empty, and whether it is open.
     fn tabs(&self) -> impl Iterator<Item = (String, &str, String, bool)> {
         TABS.into_iter().filter_map(|(show, title)| {
-            let (total, is_open) = (*self.timeline.counts.get(show)?, show == self.selection.show);
+            let total = *self.timeline.counts.get(show)?;
+            let is_open = show == self.selection.show;
             let link = url("certificates", &[("show", show)]);
             (total > 0 || is_open).then(|| (link, title, number(total), is_open))
         })

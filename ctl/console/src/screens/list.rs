@@ -158,8 +158,8 @@ fn render(
     };
     // The folder's name comes from the URL, so show it only if the folder exists.
     let is_empty = listed.values.is_empty() && listed.folders.is_empty();
-    let (path, prefix) =
-        (format!("{kind}s"), if is_empty { String::new() } else { selection.prefix() });
+    let path = format!("{kind}s");
+    let prefix = if is_empty { String::new() } else { selection.prefix() };
     let folder_link = |folder: &str| Link {
         text: folder.rsplit('/').nth(1).unwrap_or(heading).to_owned(),
         href: url(&path, &[("folder", folder)]),

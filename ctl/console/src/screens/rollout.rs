@@ -110,7 +110,8 @@ enum Look {
 
 impl Panel {
     pub(super) fn new(rollout: &v1::Rollout, now: i64) -> Self {
-        let (tally, target) = (rollout.tally.unwrap_or_default(), rollout.target);
+        let tally = rollout.tally.unwrap_or_default();
+        let target = rollout.target;
         let value = rollout.value.as_ref();
         let is_canary = value.is_some_and(|value| value.current != target);
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
@@ -273,8 +274,8 @@ fn schedule_notice(value: &v1::Value) -> Option<Notice> {
 }
 
 fn blind_spot_notice(value: &v1::Value) -> Option<Notice> {
-    let (title, lines) =
-        ("The list of holders may be incomplete".to_owned(), examples(&value.blind_spots));
+    let title = "The list of holders may be incomplete".to_owned();
+    let lines = examples(&value.blind_spots);
     (!lines.is_empty()).then_some(Notice { tone: Tone::Warn, title, at: None, lines })
 }
 

@@ -85,7 +85,8 @@ async fn list(
     Query(Paging { after }): Query<Paging>,
     only_volumes: bool,
 ) -> Result<Page, ConsoleError> {
-    let (kind, is_first) = (if only_volumes { VOLUMES } else { SERVICES }, after.is_empty());
+    let kind = if only_volumes { VOLUMES } else { SERVICES };
+    let is_first = after.is_empty();
     let request =
         v1::ListServicesRequest { limit: PAGE_ROWS, after, with_volumes: false, only_volumes };
     let v1::ListServicesResponse { services, next, .. } =
@@ -123,7 +124,8 @@ impl Summary {
 }
 
 fn status(service: &v1::Service) -> Badge {
-    let (running, desired) = (service.running_tasks, service.desired_tasks);
+    let running = service.running_tasks;
+    let desired = service.desired_tasks;
     match (service.job, service.update.as_ref().map(|update| update.progress)) {
         (Some(job), _) if job.failed > 0 => Tone::Bad.badge("Failed"),
         _ if desired == 0 && running == 0 => Tone::Plain.badge("Idle"),

@@ -116,7 +116,8 @@ fn row(listed: ListedIssuer) -> Row {
     let Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences } =
         listed.issuer.unwrap_or_default();
     let ca = if ca.is_some() { "own" } else { "system" }.to_owned();
-    let (private, audiences) = (is_private.to_string(), audiences.join(", "));
+    let private = is_private.to_string();
+    let audiences = audiences.join(", ");
     let cells =
         vec![name, kind, url, keys, private, ca, client_id, scopes, groups_claim, audiences];
     Row { cells, labels: Labels::new(), mark: "" }

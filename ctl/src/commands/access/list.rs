@@ -72,7 +72,8 @@ pub(super) async fn inspect(
 ) -> Result<(), Failure> {
     let shape = InspectFormat::parse(format)?;
     let all = Client::connect(host).await?.subjects().await?;
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         match all.iter().find(|subject| subject.name == name.as_str()) {
             Some(subject) => found.push(document(subject, &all)),
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn status_shows_whether_identity_can_log_in() {
-        let (id, logins) = ("i".to_owned(), vec!["host-1:1000".to_owned()]);
+        let id = "i".to_owned();
+        let logins = vec!["host-1:1000".to_owned()];
         let active = || Subject { id: id.clone(), logins: logins.clone(), ..Subject::default() };
         for (subject, expected) in [
             (active(), "active"),

@@ -60,8 +60,8 @@ impl PolicySource {
         let is_input = path == Path::new("-");
         let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
         // Read one extra byte, so that an oversized file is rejected rather than truncated.
-        let (limit, mut bytes) =
-            (u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX), Vec::new());
+        let limit = u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX);
+        let mut bytes = Vec::new();
         let read = if is_input {
             io::stdin().take(limit).read_to_end(&mut bytes)
         } else {

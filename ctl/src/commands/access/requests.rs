@@ -55,7 +55,8 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
             format_duration(duration_secs)
         )
     } else {
-        let (who, until) = (approvers.join(", "), human::to_the_second(request.until));
+        let who = approvers.join(", ");
+        let until = human::to_the_second(request.until);
         format!(
             "The request expires at {until} and can be approved by: {who}. Send them:\n\n    coffer access approve {}",
             request.id

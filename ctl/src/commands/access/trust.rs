@@ -66,7 +66,8 @@ async fn add(
     if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
         confirm_all_names(host, binding)?;
     }
-    let (client, addr) = (Client::connect(host).await?, addr.clone().unwrap_or_default());
+    let client = Client::connect(host).await?;
+    let addr = addr.clone().unwrap_or_default();
     let login =
         NewLogin { name: name.to_string(), binding: binding.clone(), addr, method: Some(method) };
     let known = client.subjects().await?.into_iter().find(|one| one.name == name.as_str());
@@ -168,7 +169,8 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, method).await?;
-    let (secret, token) = (Zeroizing::new(added.token_secret), added.token.unwrap_or_default());
+    let secret = Zeroizing::new(added.token_secret);
+    let token = added.token.unwrap_or_default();
     if args.format.is_json() {
         return Ok(out::json(&BTreeMap::from([
             ("ID", token.id.as_str()),
@@ -218,7 +220,8 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
 
 async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let (all, mut missing) = (tokens(&client).await?, Vec::new());
+    let all = tokens(&client).await?;
+    let mut missing = Vec::new();
     for id in ids {
         let Some((name, _)) = all.iter().find(|(_, token)| token.id == *id) else {
             let is_secret = id.starts_with("coffer_");
@@ -229,7 +232,8 @@ async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
             });
             continue;
         };
-        let (name, remove_token) = (name.clone(), id.clone());
+        let name = name.clone();
+        let remove_token = id.clone();
         client
             .update_identity(IdentityChange { name, remove_token, ..IdentityChange::default() })
             .await?;

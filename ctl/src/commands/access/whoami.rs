@@ -101,7 +101,8 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.
     if args.format.is_json() {
-        let (allowed, services) = (answer.allowed, &answer.services);
+        let allowed = answer.allowed;
+        let services = &answer.services;
         out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
     } else {
         out::progress(if answer.allowed { "yes" } else { "no" })?;

@@ -43,9 +43,11 @@ pub(super) async fn summarize(
     query: AuditQuery,
     format: Option<&str>,
 ) -> Result<(), Failure> {
-    let (format, wanted) = (Format::parse(format, false)?, query.objects.clone());
+    let format = Format::parse(format, false)?;
+    let wanted = query.objects.clone();
     let mut answers = Client::connect(host).await?.audit(query).await?;
-    let (mut summary, mut outcome) = (Summary::default(), Ok(()));
+    let mut summary = Summary::default();
+    let mut outcome = Ok(());
     while let Some(answer) = answers.next().await? {
         match answer {
             Some(Answer::Record(one)) => summary.add(&one, &wanted),
@@ -88,7 +90,8 @@ impl Summary {
     }
 
     fn count(&mut self, one: &AuditRecord, version: u64) {
-        let (mut reader, mut node) = (record::who(one), record::host(one));
+        let mut reader = record::who(one);
+        let mut node = record::host(one);
         if let Some(open) = one.open.as_ref().filter(|open| !open.gap.is_empty()) {
             let text =
                 format!("opens of v{version} by {reader} on {node} may be missing: {}", open.gap);

@@ -28,7 +28,8 @@ pub(super) fn row(mut page: Page, record: &AuditRecord) -> Page {
         return page;
     };
     let time = human::to_the_second(record.at).replace('T', " ").replace('Z', "");
-    let (caller, call) = (who(record), record.call.rsplit('.').next().unwrap_or_default());
+    let caller = who(record);
+    let call = record.call.rsplit('.').next().unwrap_or_default();
     let line = narrow_columns(&time, &caller, call) + &objects(record, ",");
     let has_failed = record.outcome != 0;
     let tone = if has_failed { Tone::Bad } else { Tone::Plain };
@@ -74,15 +75,17 @@ fn plain(record: &AuditRecord) -> String {
     };
     let mut rest = [vec![objects(record, ",")], notes(record)].concat();
     rest.retain(|text| !text.is_empty());
-    let (time, call) =
-        (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));
+    let time = human::rfc3339_fixed(record.at);
+    let call = record.call.trim_start_matches("/coffer.v1.");
     in_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
 }
 
 pub(super) fn fields(record: &AuditRecord) -> Value {
     // Use null when there is no caller, since UID 0 would mean root.
     let called = |number: u32| (!has_no_caller(record)).then_some(number);
-    let (open, service, object) = (record.open.as_ref(), service(record), record.objects.first());
+    let open = record.open.as_ref();
+    let service = service(record);
+    let object = record.objects.first();
     json!({
         "Source": record.source,
         "Log": record.log,

@@ -104,7 +104,8 @@ mod tests {
                 "9 records, 4 to 12, chain intact; 3 from before 1970-01-01T00:00:01Z were dropped",
             ),
         ] {
-            let (hostname, log) = ("one".to_owned(), "reads".to_owned());
+            let hostname = "one".to_owned();
+            let log = "reads".to_owned();
             let log = VerifiedLog {
                 hostname,
                 log,

@@ -50,7 +50,8 @@ pub(super) fn key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Fail
     if file == Some(stdin) && backup == stdin {
         return Err(BackupError::StdinTwice.into());
     }
-    let (mut identity, mut passphrase) = (Zeroizing::new(Vec::new()), Zeroizing::new(Vec::new()));
+    let mut identity = Zeroizing::new(Vec::new());
+    let mut passphrase = Zeroizing::new(Vec::new());
     match (&args.identity, &args.passphrase_file) {
         (Some(path), _) => identity = read(path)?,
         (None, Some(path)) => passphrase = passphrase_of(path)?,

@@ -57,7 +57,9 @@ async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure>
     let request = CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs };
     let created = client.create_acme_key(request).await?;
     let secret = Zeroizing::new(created.hmac_key);
-    let (directory, id, hmac_key) = (created.directory.as_str(), &created.id, secret.as_str());
+    let directory = created.directory.as_str();
+    let id = &created.id;
+    let hmac_key = secret.as_str();
     if directory.is_empty() {
         out::error_line(
             "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer cluster update --api-addr 0.0.0.0:2376",

@@ -139,7 +139,8 @@ async fn watch(
     client: &Client,
     mut status: CertAuthorityStatus,
 ) -> Result<CertAuthorityStatus, Failure> {
-    let (mut progress, mut shown) = (ProgressLine::on_stdout(), None);
+    let mut progress = ProgressLine::on_stdout();
+    let mut shown = None;
     while let Some((heading, _)) = phase_texts(status.phase()) {
         if shown.replace(heading) != Some(heading) {
             out::progress(heading)?;

@@ -107,7 +107,8 @@ async fn update(client: &Client, args: UpdateProfileArgs) -> Result<(), Failure>
 async fn inspect(client: &Client, format: Option<&str>, names: &[String]) -> Result<(), Failure> {
     let format = InspectFormat::parse(format)?;
     let profiles = client.cert_profiles().await?;
-    let (mut objects, mut errors) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut errors = Vec::new();
     for name in names {
         match find(&profiles, name) {
             Ok(profile) => objects.push(serde_json::to_value(ProfileDetails::from(profile))?),

@@ -77,7 +77,9 @@ pub(super) async fn list(
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     parse_filters(&filter.filters, &FILTERS)?;
     let [name, profile, service] = FILTERS.map(|key| filter_value(filter, key));
-    let (name, profile, service) = (name?, profile?, service?);
+    let name = name?;
+    let profile = profile?;
+    let service = service?;
     let query = ListCertsRequest { after: String::new(), all, name, profile, service };
     let certs = Client::connect(host).await?.list_certs(&query).await?;
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)

@@ -123,7 +123,8 @@ async fn wait(
     before: &[TaskCert],
 ) -> Result<TaskCertsResponse, Failure> {
     let mut progress = ProgressLine::on_stdout();
-    let (mut most_settled, mut progressed_at) = (0, Instant::now());
+    let mut most_settled = 0;
+    let mut progressed_at = Instant::now();
     loop {
         let response = client.task_certs(service).await?;
         let certs = &response.certs;

@@ -212,7 +212,8 @@ async fn output_until(
         }
         if started.elapsed() > Duration::from_secs(milestone.secs_max) {
             let state = tasks.first().map_or("missing", |task| task.current().word());
-            let (state, secs) = (state.to_lowercase(), milestone.secs_max);
+            let state = state.to_lowercase();
+            let secs = milestone.secs_max;
             return Err(DevError::NoOutput { missed: milestone.missed, secs, state }.into());
         }
         sleep(POLL_EVERY).await;

@@ -158,7 +158,8 @@ pub(super) fn core_dumps(pattern: Option<&str>) -> Finding {
 }
 
 pub(super) fn clock((is_kept, now_secs): (Option<bool>, i64)) -> Finding {
-    let (what, hint) = ("clock", "run chrony or systemd-timesyncd: timedatectl set-ntp true");
+    let what = "clock";
+    let hint = "run chrony or systemd-timesyncd: timedatectl set-ntp true";
     if now_secs < CLOCK_MIN_SECS {
         let found = format!("the clock is far in the past ({now_secs} s since 1970)");
         return Finding::bad(what, found, hint);
@@ -181,8 +182,8 @@ fn unchecked(what: &'static str, why: ProbeError) -> Finding {
 }
 
 pub(super) fn space(free: Result<u64, ProbeError>) -> Finding {
-    let (what, hint) =
-        ("disk space", "free up space, or move the state directory to a dedicated disk");
+    let what = "disk space";
+    let hint = "free up space, or move the state directory to a dedicated disk";
     match free {
         Err(why) => unchecked(what, why),
         Ok(free) if free < SPACE_RESERVE => Finding::bad(
@@ -223,8 +224,8 @@ pub(super) fn file_system(kind: Option<&str>) -> Finding {
 }
 
 pub(super) fn flush(took: Result<FlushLatency, ProbeError>) -> Finding {
-    let (what, hint) =
-        ("flush", "every write waits for a flush; use a dedicated disk, ideally an SSD");
+    let what = "flush";
+    let hint = "every write waits for a flush; use a dedicated disk, ideally an SSD";
     let FlushLatency { median, longest } = match took {
         Err(why) => return unchecked(what, why),
         Ok(took) => took,
@@ -284,7 +285,8 @@ pub(super) fn port(port: PortStatus, addr: SocketAddr) -> Finding {
 }
 
 pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Finding {
-    let (what, name) = ("state", path.display());
+    let what = "state";
+    let name = path.display();
     let entry = match entry {
         Ok(entry) => entry,
         Err(ProbeError::NotFound) => {
@@ -318,7 +320,8 @@ pub(super) fn socket(
     entry: Result<FileInfo, ProbeError>,
     connected: Result<(), ProbeError>,
 ) -> Finding {
-    let (what, name) = ("socket", path.display());
+    let what = "socket";
+    let name = path.display();
     let entry = match entry {
         Ok(entry) => entry,
         Err(ProbeError::NotFound) => {

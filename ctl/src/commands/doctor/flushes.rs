@@ -98,7 +98,8 @@ pub(super) fn time(directory: &Path) -> io::Result<()> {
 /// Creates an anonymous temporary file. Without `O_TMPFILE` support, creates a named file and
 /// unlinks it immediately.
 fn anonymous_file(directory: &Path) -> rustix::io::Result<OwnedFd> {
-    let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+    let mode = Mode::RUSR | Mode::WUSR;
     match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
         Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => {}
         opened => return opened,

@@ -128,7 +128,8 @@ pub(super) fn space(state_dir: &Path) -> Result<u64, ProbeError> {
 /// Returns the directory's file system type, by finding the mount with the same device.
 pub(super) fn file_system(state_dir: &Path) -> Option<String> {
     let device = fs::metadata(nearest(state_dir)).ok()?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     mounts.lines().find_map(|line| {
         let (before, after) = line.split_once(" - ")?;
@@ -206,7 +207,8 @@ pub(super) struct FileInfo {
 pub(super) fn entry(path: &Path) -> Result<FileInfo, ProbeError> {
     let own = rustix::process::geteuid().as_raw();
     let found = fs::symlink_metadata(path)?;
-    let (mode, uid) = (found.mode() & 0o7777, found.uid());
+    let mode = found.mode() & 0o7777;
+    let uid = found.uid();
     Ok(FileInfo { mode, uid, is_link: found.is_symlink(), is_own: uid == own })
 }
 

@@ -44,7 +44,8 @@ pub(super) async fn import(
 ) -> Result<(), Failure> {
     let shown = path.display().to_string();
     let unreadable = |error: io::Error| {
-        let (folder, reason) = (shown.clone(), os_error(&error));
+        let folder = shown.clone();
+        let reason = os_error(&error);
         DirError::Unreadable { folder, reason }
     };
     let folder = File::open(path).map_err(unreadable)?;
@@ -69,7 +70,9 @@ pub(super) async fn import(
         let value = Plaintext::read(Class::Secret, &source, || Ok(file));
         let looks_like_echo = value.as_ref().is_ok_and(Plaintext::looks_like_echo);
         let note = if looks_like_echo { "it ends with a newline, which was kept" } else { "" };
-        let (class, labels, name) = (Class::Secret, Labels::new(), source.clone());
+        let class = Class::Secret;
+        let labels = Labels::new();
+        let name = source.clone();
         target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&shown)
@@ -78,7 +81,8 @@ pub(super) async fn import(
 /// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
 /// enough to detect that there are too many.
 fn names_in(path: &Path, is_recursive: bool) -> io::Result<Vec<OsString>> {
-    let (mut names, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+    let mut names = Vec::new();
+    let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(path.join(&folder))? {
             if names.len() > IMPORT_MAX {

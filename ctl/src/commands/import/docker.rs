@@ -75,7 +75,8 @@ async fn take(
     if let Some(obstacle) = found.obstacle {
         return target.fail(source, obstacle);
     }
-    let (name, labels) = (found.name.clone(), found.labels.clone());
+    let name = found.name.clone();
+    let labels = found.labels.clone();
     target.take(SourceValue { class, source, name, labels, value, note: "" }).await;
 }
 

@@ -32,7 +32,8 @@ pub(super) enum DotenvError {
 /// Parses all variables, in file order.
 pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (mut rest, mut variables) = (Cursor { text, line: 1 }, Vec::new());
+    let mut rest = Cursor { text, line: 1 };
+    let mut variables = Vec::new();
     while rest.find_statement() {
         let line = rest.line;
         let (name, has_value) = rest.take_name()?;

@@ -60,7 +60,8 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
         }
         let note = if content.has_variable { VARIABLE } else { "" };
         let value = value_of(&source, content.text);
-        let (class, labels) = (Class::Secret, Labels::new());
+        let class = Class::Secret;
+        let labels = Labels::new();
         target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&file)

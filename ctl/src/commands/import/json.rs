@@ -32,7 +32,9 @@ pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 /// Splits off the first value, returning it and the rest of the input.
 fn split_value(json: &str) -> Option<(&str, &str)> {
     let json = json.trim_start_matches(BLANKS);
-    let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut is_text = false;
+    let mut is_escaped = false;
     let mut letters = json.char_indices();
     let end = letters.find(|(_, letter)| {
         if is_text {

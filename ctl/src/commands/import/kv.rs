@@ -151,7 +151,8 @@ mod tests {
             assert_eq!((mount.list("a b/").as_str(), mount.read("a b/c").as_str()), (list, read));
         }
         let other = Mount::parse("pki", r#"{"data":{"type":"pki"}}"#);
-        let (path, kind) = ("pki".to_owned(), "pki".to_owned());
+        let path = "pki".to_owned();
+        let kind = "pki".to_owned();
         assert_eq!(other, Err(KvError::OtherEngine { path, kind }));
         assert_eq!(Mount::parse("kv", "<html>"), Err(KvError::InvalidResponse));
     }

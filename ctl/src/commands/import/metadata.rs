@@ -58,7 +58,8 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
     let own = Settings::parse(response)?;
     let version = |(number, one): (u32, Version)| {
-        let (created_at, deleted_at) = (nanos(&one.created_time)?, nanos(&one.deletion_time)?);
+        let created_at = nanos(&one.created_time)?;
+        let deleted_at = nanos(&one.deletion_time)?;
         let is_readable = !one.destroyed && !(1..=now_ns).contains(&deleted_at);
         Some(v1::KvVersion {
             number,
@@ -70,8 +71,8 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
     };
     // The limit must be high enough for every version, even if it was lowered or the mount's is
     // unknown.
-    let (limit, count) =
-        (own.max_versions.max(mount.max_versions), u32::try_from(data.versions.len()).ok()?);
+    let limit = own.max_versions.max(mount.max_versions);
+    let count = u32::try_from(data.versions.len()).ok()?;
     let is_default = limit == 0 && count <= VersionLimit::OF_PATHS.versions();
     let lifetimes = [own.delete_after_secs()?, mount.delete_after_secs()?];
     let settings = v1::KvSettings {

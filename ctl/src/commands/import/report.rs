@@ -124,7 +124,9 @@ mod tests {
             ("line 3", "C", Outcome::Created, ""),
             ("line 4", "D", Outcome::Exists, "left alone"),
         ] {
-            let (source, name, detail) = (source.to_owned(), name.to_owned(), detail.to_owned());
+            let source = source.to_owned();
+            let name = name.to_owned();
+            let detail = detail.to_owned();
             report.add(Line { class: Class::Secret, source, name, outcome, detail });
         }
         assert_eq!(report.failures(), 1);

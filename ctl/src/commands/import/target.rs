@@ -117,7 +117,8 @@ impl Target {
     }
 
     fn record(&mut self, source: String, outcome: Outcome, detail: String) {
-        let (class, name) = (Class::Secret, String::new());
+        let class = Class::Secret;
+        let name = String::new();
         self.report.add(Line { class, source, name, outcome, detail });
     }
 

@@ -70,7 +70,8 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
     let server = server(args)?;
     let path = args.mount.trim_matches('/');
     let source = Source::open(server, path).await.map_err(|error| {
-        let (address, reason) = (args.address.clone(), error.to_string());
+        let address = args.address.clone();
+        let reason = error.to_string();
         VaultError::Server { address, reason }
     })?;
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
@@ -115,7 +116,8 @@ fn first_paths(typed: &str) -> Vec<String> {
 
 impl Source {
     async fn open(server: Server, path: &str) -> Result<Self, PathError> {
-        let (mount, mut settings) = (find_mount(&server, path).await?, Settings::default());
+        let mount = find_mount(&server, path).await?;
+        let mut settings = Settings::default();
         if let Some(config) = mount.versioned("config") {
             match Settings::parse(server.get(&config).await?.text()) {
                 Some(found) => settings = found,
@@ -146,7 +148,8 @@ impl Source {
         let name = format!("{}{}/{path}", target.prefix, self.mount.path);
         let history = History { source: self, path, name: &name, metadata };
         let (outcome, detail) = Box::pin(history.import(target)).await?;
-        let (class, source) = (Class::Secret, path.to_owned());
+        let class = Class::Secret;
+        let source = path.to_owned();
         target.report.add(Line { class, source, name, outcome, detail });
         Ok(())
     }
@@ -157,10 +160,13 @@ impl Source {
         path: &str,
         note: &'static str,
     ) -> Result<(), PathError> {
-        let (source, name) = (path.to_owned(), format!("{}/{path}", self.mount.path));
+        let source = path.to_owned();
+        let name = format!("{}/{path}", self.mount.path);
         match read(&self.server, &self.mount, &self.mount.read(path)).await? {
             Some(Secret::Object(text)) => {
-                let (class, labels, value) = (Class::Secret, Labels::new(), value_of(path, text));
+                let class = Class::Secret;
+                let labels = Labels::new();
+                let value = value_of(path, text);
                 target.take(SourceValue { class, source, name, labels, value, note }).await;
             }
             Some(Secret::Gone(reason)) => target.skip(source, reason),

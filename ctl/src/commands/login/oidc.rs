@@ -72,7 +72,8 @@ pub(super) async fn id_token(
     let failed = |error: io::Error| BrowserError::Listen(os_error(&error));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(failed)?);
-    let (state, verifier) = (random::hex::<16>(), Zeroizing::new(random::hex::<32>()));
+    let state = random::hex::<16>();
+    let verifier = Zeroizing::new(random::hex::<32>());
     let client = web::form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
     let asked = web::form(&[
         ("response_type", "code"),
@@ -183,7 +184,8 @@ mod tests {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let at = listener.local_addr().unwrap();
         let visit = async |state: &str| {
-            let (mut stream, mut page) = (TcpStream::connect(at).await.unwrap(), String::new());
+            let mut stream = TcpStream::connect(at).await.unwrap();
+            let mut page = String::new();
             let request = format!("GET /callback?state={state} HTTP/1.1\r\nHost: h\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
             stream.read_to_string(&mut page).await.unwrap();

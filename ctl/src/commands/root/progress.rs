@@ -53,8 +53,10 @@ pub(super) async fn watch(
     client: &Client,
 ) -> Result<(RootStatusResponse, Option<RootRotation>), Failure> {
     let mut changes = client.watch_root().await?;
-    let (mut status, mut last) = (changes.changed().await?, None);
-    let (mut progress, mut printed) = (ProgressLine::on_stdout(), BTreeSet::new());
+    let mut status = changes.changed().await?;
+    let mut last = None;
+    let mut progress = ProgressLine::on_stdout();
+    let mut printed = BTreeSet::new();
     let mut changed_at = Instant::now();
     while let Some(rotation) = status.rotation.take() {
         if last.as_ref() != Some(&rotation) {
@@ -99,7 +101,8 @@ pub(super) fn show(rotation: &RootRotation) -> Result<(), Failure> {
 }
 
 pub(super) fn to_json(rotation: &RootRotation) -> Value {
-    let (step, (certified, trusting)) = (RotationStep::of(rotation), rotated_nodes(rotation));
+    let step = RotationStep::of(rotation);
+    let (certified, trusting) = rotated_nodes(rotation);
     let ids = |nodes: &[RootNode]| nodes.iter().map(|node| node.id.clone()).collect::<Vec<_>>();
     json!({
         "Digest": format!("sha256:{}", HEXLOWER.encode(&rotation.digest)),
@@ -190,7 +193,8 @@ mod tests {
 
     fn rotation() -> RootRotation {
         let node = |id: &str| vec![RootNode { id: id.to_owned(), hostname: "host".to_owned() }];
-        let (stale, missing) = (node("n4"), node("n2"));
+        let stale = node("n4");
+        let missing = node("n2");
         RootRotation { digest: vec![0xab, 1], nodes: 4, stale, missing, ..RootRotation::default() }
     }
 

@@ -163,7 +163,8 @@ impl Draft {
     fn keep(&mut self, name: &str, is_object: bool) -> String {
         let flag = if is_object { " --json" } else { "" };
         self.is_kept = true;
-        let (name, file) = (quoted(name), quoted(self.file.display()));
+        let name = quoted(name);
+        let file = quoted(self.file.display());
         format!(
             "your edits are saved until the next reboot; to apply them, run: coffer config rotate{flag} {name} {file}"
         )

@@ -60,7 +60,8 @@ fn pretty_text(class: Class, found: &v1::Value) -> String {
     let heading = if found.spec().labels.is_empty() { "" } else { "Labels:\n" };
     let labels =
         found.spec().labels.iter().map(label).fold(heading.to_owned(), |all, one| all + &one);
-    let (id, name) = (&found.id, &found.spec().name);
+    let id = &found.id;
+    let name = &found.spec().name;
     let driver = match found.spec().driver.as_str() {
         "" => String::new(),
         driver => format!("Driver:            {driver}\n"),
@@ -101,7 +102,8 @@ mod tests {
         let labels: Labels =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let spec = Some(v1::SecretSpec { name: "n".to_owned(), labels, ..Default::default() });
-        let (id, data) = ("i".to_owned(), b"a = 1\n".to_vec());
+        let id = "i".to_owned();
+        let data = b"a = 1\n".to_vec();
         v1::Value {
             id,
             version_index: 11,

@@ -94,7 +94,8 @@ mod tests {
                  i         n         16 seconds ago   3 seconds ago\n",
             ),
         ] {
-            let (id, updated_at) = ("i".to_owned(), at + 13_000_000_000);
+            let id = "i".to_owned();
+            let updated_at = at + 13_000_000_000;
             let spec = Some(v1::SecretSpec { name: "n".to_owned(), ..Default::default() });
             let holders = vec![Holder {
                 version: 3,

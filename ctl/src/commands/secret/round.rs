@@ -57,7 +57,8 @@ pub(super) async fn start_if_scheduled(
         }
         client.start_round(&found.id).await?;
         if args.wait {
-            let (start, timeout) = (Instant::now(), Duration::from_nanos(args.timeout));
+            let start = Instant::now();
+            let timeout = Duration::from_nanos(args.timeout);
             let version = wait_for_round(client, name, before, timeout).await?;
             out::text(rotate::line(name, version))?;
             let goal = Goal { canary: false, holders: true };
@@ -98,7 +99,9 @@ async fn wait_for_round(
     before: &RotationStatus,
     timeout: Duration,
 ) -> Result<u32, Failure> {
-    let (start, mut display, mut pause) = (Instant::now(), ProgressLine::on_stderr(), CHECK_FIRST);
+    let start = Instant::now();
+    let mut display = ProgressLine::on_stderr();
+    let mut pause = CHECK_FIRST;
     loop {
         let text = match client.inspect_secret(Class::Secret, name).await {
             Ok(v1::Value { rotation: Some(status), current, .. })

@@ -28,7 +28,8 @@ pub(super) struct NewSchedule {
 impl NewSchedule {
     /// Runs the daemon's checks on the flags, so that no secret is created if they are invalid.
     pub(super) fn parse(class: Class, args: &CreateArgs) -> Result<Option<Self>, Failure> {
-        let (flags, content) = (&args.schedule, &args.content);
+        let flags = &args.schedule;
+        let content = &args.content;
         if flags.is_empty() {
             return Ok(None);
         }

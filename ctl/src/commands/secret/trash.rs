@@ -37,7 +37,8 @@ pub(super) async fn list(
     found.sort_by(|a, b| natural_order::compare(&a.name, &b.name));
     let now = clock::now_ns();
     let row = |DeletedSecret { id, name, labels, deleted_at, expires_at, .. }| {
-        let (age, until) = (human::age(now, deleted_at), human::to_the_second(expires_at));
+        let age = human::age(now, deleted_at);
+        let until = human::to_the_second(expires_at);
         Row { cells: vec![id, name, age, until, labels_cell(&labels)], labels, mark: "" }
     };
     Listing { columns: COLUMNS, rows: found.into_iter().map(row).collect() }.print(&format)

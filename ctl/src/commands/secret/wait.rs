@@ -63,7 +63,8 @@ pub(super) async fn until(
     let start = Instant::now();
     for (name, version) in rotated {
         let goal = Goal { canary: goal.canary && *version != 0, ..goal };
-        let (mut display, mut pause) = (ProgressLine::on_stderr(), CHECK_FIRST);
+        let mut display = ProgressLine::on_stderr();
+        let mut pause = CHECK_FIRST;
         if !goal.canary && !goal.holders {
             continue;
         }

@@ -32,7 +32,8 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         "" => ServiceName::parse(&random_service_name(random::bytes()))?,
         name => ServiceName::parse(name)?,
     };
-    let (env, mut words) = (args.env.resolve()?, args.words);
+    let env = args.env.resolve()?;
+    let mut words = args.words;
     // Clap guarantees at least one word.
     let image = if args.is_command { String::new() } else { words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
@@ -131,7 +132,8 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     // If a secret is passed in an environment variable, default to restarting the task on rotation.
     // An explicit `--secret-update` is applied later and overrides this default.
     task.settle_follow(Follow::Restart);
-    let (wait_args, reference) = (args.wait, args.reference.clone());
+    let wait_args = args.wait;
+    let reference = args.reference.clone();
     edit(&mut spec, args)?;
     client.update_service(&service, &spec).await?;
     out::line(reference)?;

@@ -15,7 +15,8 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
     let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
-    let (running, wanted) = (service.running_tasks, service.desired_tasks);
+    let running = service.running_tasks;
+    let wanted = service.desired_tasks;
     let tasks = match service.job {
         None => format!("{running} of {wanted} running"),
         Some(job) => {
@@ -103,7 +104,8 @@ fn ports(task: &TaskSpec) -> String {
 fn update_text(update: &Update, now_ns: i64) -> String {
     let at = update.ended_at.unwrap_or(update.started_at);
     let at = i64::try_from(at.nanos()).unwrap_or(i64::MAX);
-    let (age, why) = (human::age(now_ns, at).to_lowercase(), &update.message);
+    let age = human::age(now_ns, at).to_lowercase();
+    let why = &update.message;
     match (update.cause, update.progress) {
         (Cause::Rollback, Progress::Done) => {
             format!("rolled back {age}; the previous spec is running")

@@ -165,7 +165,8 @@ fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue
             Source::File(path) => Some(Plaintext::obtain(class, &value.key, Some(path))?),
             Source::Environment(variable) => {
                 let found = std::env::var_os(&*variable).ok_or_else(|| {
-                    let (key, variable) = (value.key.clone(), variable.clone());
+                    let key = value.key.clone();
+                    let variable = variable.clone();
                     StackError::NotSet { class, key, variable }
                 })?;
                 let bytes = Zeroizing::new(std::os::unix::ffi::OsStringExt::into_vec(found));
@@ -225,14 +226,16 @@ async fn apply_values(
     values: Vec<PlannedValue>,
     done: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
-    let (mut again, mut before) = (Vec::new(), Vec::new());
+    let mut again = Vec::new();
+    let mut before = Vec::new();
     for PlannedValue { value, plaintext, found } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
         match (found, source) {
             (_, Source::External) => {}
             (Some(found), _) => {
                 if let Some(plaintext) = plaintext {
-                    let (name, id) = (found.spec().name.clone(), found.id.clone());
+                    let name = found.spec().name.clone();
+                    let id = found.id.clone();
                     let current = undo::current(&found).unwrap_or_default();
                     again.push((name.clone(), plaintext));
                     before.push(RotatedValue { name, id, before: current, added: 0 });
@@ -286,7 +289,8 @@ async fn rotate(
 
 /// Splits values into batches that each fit in one request.
 fn batches(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
-    let (mut batches, mut room) = (Vec::<Vec<_>>::new(), 0);
+    let mut batches = Vec::<Vec<_>>::new();
+    let mut room = 0;
     for (name, value) in values {
         // Estimate the encoded size: the value, the name, and a margin for protobuf overhead.
         let bytes = value.size_bytes() + name.len() + 64;
@@ -314,7 +318,8 @@ async fn look_up_service(
             Ok(Some(known))
         }
         Ok(_) => {
-            let (kind, hint) = ("service".to_owned(), "rename it in the Compose file");
+            let kind = "service".to_owned();
+            let hint = "rename it in the Compose file";
             Err(StackError::Foreign(kind, name.to_owned(), hint).into())
         }
         Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => Ok(None),

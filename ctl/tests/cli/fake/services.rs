@@ -96,8 +96,10 @@ impl Services for FakeService {
         assert_eq!(expected, before.version_index);
         let spec = spec.unwrap_or_default();
         let tasks = spec.replicas;
-        let (running_tasks, desired_tasks) = (tasks, tasks);
-        let (name, previous) = (spec.name.clone(), before.spec.clone());
+        let running_tasks = tasks;
+        let desired_tasks = tasks;
+        let name = spec.name.clone();
+        let previous = before.spec.clone();
         let spec = Some(spec);
         let after = v1::Service { spec, previous, running_tasks, desired_tasks, ..before };
         self.state().services.insert(name, after);
@@ -112,7 +114,8 @@ impl Services for FakeService {
         let Some(spec) = before.previous.clone() else {
             return Err(Status::failed_precondition("service web does not have a previous spec"));
         };
-        let (name, previous) = (spec.name.clone(), before.spec.clone());
+        let name = spec.name.clone();
+        let previous = before.spec.clone();
         self.state().services.insert(name, v1::Service { spec: Some(spec), previous, ..before });
         answer(v1::ChangeResponse { index: 15 })
     }

@@ -210,7 +210,8 @@ impl FakeService {
             let stored = class.find(&mut state, &one.reference)?;
             let version = if one.version.is_empty() { "current" } else { &one.version };
             let number = version.parse().unwrap_or_else(|_| stored.tags[version]);
-            let (name, version_index) = (stored.spec.name.clone(), stored.version_index);
+            let name = stored.spec.name.clone();
+            let version_index = stored.version_index;
             let value = stored.values[&number].clone();
             values.push(v1::PlainValue { name, number, version_index, value, is_object: false });
         }
@@ -278,7 +279,8 @@ impl FakeService {
             let version = if one.version.is_empty() { "pending" } else { &one.version };
             let number = version.parse().ok().or_else(|| stored.tags.get(version).copied());
             let missing = || {
-                let (word, name) = (class.word(), &stored.spec.name);
+                let word = class.word();
+                let name = &stored.spec.name;
                 Status::not_found(format!("{word} {name} has no version {version}"))
             };
             numbers.push(number.ok_or_else(missing)?);

@@ -30,7 +30,8 @@ impl Organization {
             params
         });
         change(&mut root, &mut ca);
-        let (root_key, key) = (fixture::new_key(), KeyDocument::generate(random()).unwrap());
+        let root_key = fixture::new_key();
+        let key = KeyDocument::generate(random()).unwrap();
         let public = SigningKey::parse(key.expose(), random()).unwrap();
         let ca = ca.signed_by(&public, &Issuer::from_params(&root, &root_key)).unwrap().pem();
         Self { ca, root: root.self_signed(&root_key).unwrap().pem(), key }
@@ -119,8 +120,11 @@ fn each_ca_defect_has_a_specific_error() {
 
 #[test]
 fn incomplete_or_forged_chains_are_refused() {
-    let (org, twin) = (Organization::new(|_, _| {}), Organization::new(|_, _| {}));
-    let (ca, root, bytes) = (org.ca.as_str(), org.root.as_str(), CHAIN_BYTES_MAX + 1);
+    let org = Organization::new(|_, _| {});
+    let twin = Organization::new(|_, _| {});
+    let ca = org.ca.as_str();
+    let root = org.root.as_str();
+    let bytes = CHAIN_BYTES_MAX + 1;
     for (parts, expected) in [
         (&[ca][..], defect(1, CaError::NotRoot)),
         (&[root], ImportError::OnlyRoot),
@@ -142,7 +146,8 @@ fn name_constraints_of_the_whole_chain_are_obeyed() {
         constrain(root, "Corp.Example .lab.example 10.0.0.0/8", "");
         constrain(ca, "", "hr.corp.example .x.eu.corp.example 10.9.0.0/16");
     });
-    let (signer, key) = (org.signer(), new_key());
+    let signer = org.signer();
+    let key = new_key();
     let only_dns = Some("allow only corp.example, .lab.example");
     for (names, expected) in [
         ("corp.example a.b.corp.example *.lab.example 10.1.2.3", None),
@@ -195,7 +200,8 @@ fn unreadable_name_constraints_are_not_ignored() {
 
 #[test]
 fn the_issuers_own_key_identifier_is_used() {
-    let (signer, id) = (Organization::new(|_, _| {}).signer(), encode::authority_key_id(b"ca"));
+    let signer = Organization::new(|_, _| {}).signer();
+    let id = encode::authority_key_id(b"ca");
     for der in [
         only(&signer.leaf(&plan("a"), &new_key()).unwrap().pem),
         only(&signer.cross_sign(&ca_plan(), &new_root().0.certificate).unwrap()),
@@ -216,7 +222,8 @@ fn cross_certificate_keeps_the_roots_identity_and_limits() {
     let (old, signer) = new_root();
     let cross = signer.cross_sign(&ca_plan(), &org.root).unwrap();
     org.import(&[&org.ca, &cross, &old.certificate]).unwrap();
-    let (cross, root) = (parsed(&cross), parsed(&org.root));
+    let cross = parsed(&cross);
+    let root = parsed(&org.root);
     assert!(root.extensions().iter().all(|extension| cross.extensions().contains(extension)));
     assert_eq!(cross.validity().not_after, root.validity().not_after);
 }

@@ -86,7 +86,8 @@ fn globs_and_empty_patterns_are_refused() {
 
 #[test]
 fn only_valid_spiffe_ids_are_signed() {
-    let (signer, key) = (new_signer(), new_key());
+    let signer = new_signer();
+    let key = new_key();
     let error = |uri: &str| signer.leaf(&LeafPlan { uri: Some(uri), ..plan("a") }, &key).err();
     assert_eq!(error("spiffe://td.example/service/Web_1.x"), None);
     assert_eq!(error("https://td/a"), Some(SignError::Uri));

@@ -6,7 +6,9 @@ use super::*;
 
 #[test]
 fn validity_is_backdated_inclusive_and_within_the_chain() {
-    let (signer, key, end) = (new_signer(), new_key(), NOW + 365 * DAY);
+    let signer = new_signer();
+    let key = new_key();
+    let end = NOW + 365 * DAY;
     let at = |now_secs| signer.leaf(&LeafPlan { now_secs, ..plan("a") }, &key);
     for (now, expected) in [
         (NOW + DAY, (NOW + DAY - HOUR, NOW + 2 * DAY - 1, false)),
@@ -55,7 +57,9 @@ fn extensions_follow_the_usage_and_subject() {
 
 #[test]
 fn invalid_plans_and_ca_keys_are_refused() {
-    let (signer, key, long) = (new_signer(), new_key(), "a".repeat(65));
+    let signer = new_signer();
+    let key = new_key();
+    let long = "a".repeat(65);
     for (plan, key, expected) in [
         (plan(""), &key, SignError::NameCount { count: 0 }),
         (plan(&"a ".repeat(101)), &key, SignError::NameCount { count: 101 }),
@@ -79,7 +83,8 @@ fn a_signing_ca_cannot_certify_other_cas() {
 
 #[test]
 fn every_ca_has_a_unique_subject() {
-    let (one, other) = (new_signer(), new_signer());
+    let one = new_signer();
+    let other = new_signer();
     assert!(one.chain.cas().iter().zip(other.chain.cas()).all(|(a, b)| a.subject != b.subject));
 }
 

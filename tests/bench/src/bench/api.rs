@@ -37,7 +37,8 @@ pub async fn measure(
     let ours = list(&managers[0].socket(), wanted.listed).await?;
     let theirs = list(&swarm.socket(0), wanted.listed).await?;
     let secs = Duration::from_secs_f64(wanted.secs);
-    let (own, idle) = ([managers[0].pid()], swarm.pids());
+    let own = [managers[0].pid()];
+    let idle = swarm.pids();
     let mut rates: [Vec<f64>; 3] = Default::default();
     for round in 0..wanted.rounds {
         let mut channels = Vec::new();

@@ -58,7 +58,8 @@ impl ConsulCluster {
             "disable_update_check": true,
         });
         fs::write(home.join("config.json"), config.to_string())?;
-        let (mut command, log) = (Command::new(program), fs::File::create(home.join("log"))?);
+        let mut command = Command::new(program);
+        let log = fs::File::create(home.join("log"))?;
         command.args(["agent", "-config-file=config.json"]).current_dir(home);
         let child = command.stdout(log).spawn()?;
         self.servers.addrs.push(format!("127.0.0.1:{port}"));

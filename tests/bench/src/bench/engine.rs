@@ -49,7 +49,8 @@ impl Engine {
         kind: &str,
         body: &[u8],
     ) -> io::Result<Value> {
-        let (length, Self { prefix, headers, .. }) = (body.len(), &self);
+        let length = body.len();
+        let Self { prefix, headers, .. } = &self;
         let head = format!(
             "{method} {prefix}{path} HTTP/1.1\r\nHost: docker\r\n{headers}Content-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
         );
@@ -76,7 +77,8 @@ impl Engine {
         let first = self.line().await?;
         let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| invalid_response("status"))?;
-        let (mut length, mut is_chunked) = (0, false);
+        let mut length = 0;
+        let mut is_chunked = false;
         loop {
             let line = self.line().await?.to_ascii_lowercase();
             let Some((name, value)) = line.split_once(':') else { break };

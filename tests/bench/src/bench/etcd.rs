@@ -96,7 +96,8 @@ impl Etcd {
             option.push(value);
             option
         };
-        let (own, peer) = (url(CLIENT_PORT, number), url(PEER_PORT, number));
+        let own = url(CLIENT_PORT, number);
+        let peer = url(PEER_PORT, number);
         let all: Vec<_> = (0..count).map(|n| format!("n{n}={}", url(PEER_PORT, n))).collect();
         let mut command = Command::new(&self.program);
         command

@@ -51,7 +51,8 @@ impl PlainTlsServer {
         let leaf = |node: &str, role| -> Result<(String, KeyDocument), Failure> {
             let key = KeyDocument::generate(&random)?;
             let public = SigningKey::parse(key.expose(), &random)?.public_key();
-            let (lifetime_secs, serial) = (DAY_SECS, [5; 20]);
+            let lifetime_secs = DAY_SECS;
+            let serial = [5; 20];
             let plan = LeafPlan { cluster: CLUSTER, node, role, now_secs, lifetime_secs, serial };
             Ok((issue_leaf(&plan, &public, &root, &root_key)?, key))
         };
@@ -131,7 +132,8 @@ pub async fn count(
     let end = Instant::now() + time;
     let mut tasks = JoinSet::new();
     for _ in 0..clients {
-        let (client, addr) = (client.clone(), addr.clone());
+        let client = client.clone();
+        let addr = addr.clone();
         tasks.spawn(async move {
             let mut done = 0_u32;
             while Instant::now() < end {

@@ -93,7 +93,8 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
     let shown = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
     let root = first_of(&shown.root_certificate)?;
     let stranger = Client::new(root.clone(), None)?;
-    let (mut nodes, mut joins) = (Vec::new(), Latencies::default());
+    let mut nodes = Vec::new();
+    let mut joins = Latencies::default();
     for (number, manager) in (0..count).zip(managers.iter().cycle()) {
         let start = Instant::now();
         let random = SystemRandom::new();
@@ -136,10 +137,12 @@ fn requests() -> Result<Vec<Vec<u8>>, Failure> {
 /// Renews every node's certificate in a loop, changing the key each time. Returns the total number
 /// of renewals. Stops early when a node reaches its limit, so each round needs new nodes.
 pub async fn renew(joined: &Joined, time: Duration) -> Result<usize, Failure> {
-    let (end, is_over) = (Instant::now() + time, Arc::new(AtomicBool::new(false)));
+    let end = Instant::now() + time;
+    let is_over = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for node in &joined.nodes {
-        let (mut calls, requests) = (node.calls.clone(), node.requests.clone());
+        let mut calls = node.calls.clone();
+        let requests = node.requests.clone();
         let is_over = Arc::clone(&is_over);
         tasks.spawn(async move {
             let mut done = 0;

@@ -82,7 +82,8 @@ impl OpenBao {
 
     /// Sends a request, retrying while the server starts and elects itself.
     async fn set_up(&self, path: &str, body: Value) -> io::Result<Value> {
-        let (start, body) = (Instant::now(), body.to_string());
+        let start = Instant::now();
+        let body = body.to_string();
         loop {
             let result = async { self.connect().await?.call("POST", path, &body).await }.await;
             if result.is_ok() || start.elapsed() > STARTUP_TIMEOUT {

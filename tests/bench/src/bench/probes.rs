@@ -91,7 +91,8 @@ impl Writers {
 
     /// Returns the longest gap between acknowledgments shortly after `at`.
     pub async fn longest_gap(&self, at: Instant) -> io::Result<Duration> {
-        let (mut last, mut longest) = (at, Duration::ZERO);
+        let mut last = at;
+        let mut longest = Duration::ZERO;
         loop {
             let ack = self.next().await?;
             longest = longest.max(ack.saturating_duration_since(last));

@@ -103,7 +103,8 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
 /// Logs the time at which each value is first seen.
 fn follow(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
-    let (mut room, mut last) = (vec![0; 100], Vec::new());
+    let mut room = vec![0; 100];
+    let mut last = Vec::new();
     loop {
         let length = read(&path, &mut room)?;
         if room[..length] != last {

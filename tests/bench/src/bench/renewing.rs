@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs as the task, and logs the time at which each certificate is first seen.
 pub fn follow(out: &Path) -> Result<(), Failure> {
-    let (mut log, mut last) = (File::create(out.join(now_ns().to_string()))?, Vec::new());
+    let mut log = File::create(out.join(now_ns().to_string()))?;
+    let mut last = Vec::new();
     loop {
         let certificate = fs::read("/run/secrets/web/cert.pem")?;
         if certificate != last {
@@ -44,7 +45,8 @@ pub async fn measure(
     count: usize,
 ) -> Result<Latencies, Failure> {
     let scratch = Scratch::new(dir, "renewals")?;
-    let (program, out) = (scratch.path().join("task"), scratch.path().join("out"));
+    let program = scratch.path().join("task");
+    let out = scratch.path().join("out");
     fs::copy(std::env::current_exe()?, &program)?;
     fs::create_dir(&out)?;
     for (path, mode) in [(scratch.path(), 0o755), (&program, 0o755), (&out, 0o777)] {
@@ -59,7 +61,8 @@ pub async fn measure(
         ..ServiceSpec::default()
     };
     let wire = managers[0].connect().await?;
-    let (mut services, mut certs) = (ServicesClient::new(wire.clone()), CertsClient::new(wire));
+    let mut services = ServicesClient::new(wire.clone());
+    let mut certs = CertsClient::new(wire);
     services
         .create_service(CreateServiceRequest { spec: Some(spec), ..Default::default() })
         .await?;

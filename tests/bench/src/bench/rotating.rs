@@ -51,7 +51,9 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
     let value = NewValue { spec, value: b"v0\n".to_vec(), ..NewValue::default() };
     let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };
     let secret = secrets.create(request).await?.into_inner().ids.remove(0);
-    let (name, target, version) = (NAME.to_owned(), NAME.to_owned(), "current".to_owned());
+    let name = NAME.to_owned();
+    let target = NAME.to_owned();
+    let version = "current".to_owned();
     let grant = Grant { secret, name, target, version, mode: 0o444, ..Default::default() };
     let folder = out.path().display().to_string();
     let spec = ServiceSpec {
@@ -111,7 +113,8 @@ pub async fn theirs(
     dir: &Path,
     rounds: usize,
 ) -> Result<Latencies, Failure> {
-    let (nodes, image) = (swarm.pids().len(), image(engines, dir)?);
+    let nodes = swarm.pids().len();
+    let image = image(engines, dir)?;
     for number in 0..nodes {
         swarm.import(u16::try_from(number)?, "box", &image).await?;
     }

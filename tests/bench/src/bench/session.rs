@@ -47,7 +47,8 @@ impl Session {
     pub async fn of_developer(manager: &Daemon) -> Result<Self, Box<dyn Error>> {
         let token = manager.coffer("access token create -qy bench --role developer --names *");
         let token = token.map_err(|error| error.to_string())?;
-        let (session, start) = (Self::generate()?, Instant::now());
+        let session = Self::generate()?;
+        let start = Instant::now();
         let wire = loop {
             match session.connect(&manager.api_addr()).await {
                 Err(_) if start.elapsed() < STARTUP_TIMEOUT => {}

@@ -107,10 +107,11 @@ impl OpenBaoCluster {
     }
 
     fn spawn(&mut self, program: &Path, port: u16) -> io::Result<()> {
-        let (home, addr) =
-            (self.scratch.path().join(port.to_string()), format!("127.0.0.1:{port}"));
+        let home = self.scratch.path().join(port.to_string());
+        let addr = format!("127.0.0.1:{port}");
         fs::create_dir(&home)?;
-        let (first, cluster_port) = (PORTS[0], port + 1);
+        let first = PORTS[0];
+        let cluster_port = port + 1;
         let config = format!(
             r#"storage "raft" {{
                 path = "."
@@ -131,7 +132,8 @@ impl OpenBaoCluster {
             cluster_addr = "https://127.0.0.1:{cluster_port}""#
         );
         fs::write(home.join("config.hcl"), config)?;
-        let (mut command, log) = (Command::new(program), fs::File::create(home.join("log"))?);
+        let mut command = Command::new(program);
+        let log = fs::File::create(home.join("log"))?;
         command.args(["server", "-config=config.hcl"]).current_dir(home);
         let child = command.stdout(Stdio::null()).stderr(log).spawn()?;
         self.servers.addrs.push(addr);
@@ -142,7 +144,8 @@ impl OpenBaoCluster {
 
     /// Initializes and unseals the nodes, and waits until all are voters and auditing is on.
     async fn unseal(&mut self) -> Result<(), Failure> {
-        let (servers, start) = (&mut self.servers, Instant::now());
+        let servers = &mut self.servers;
+        let start = Instant::now();
         let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
         let keys = servers.set_up(0, "/sys/init", shares).await?;
         servers.token = keys["root_token"].as_str().ok_or("no root token")?.to_owned();

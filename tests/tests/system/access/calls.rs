@@ -74,7 +74,8 @@ fn every_call_requires_login_and_permission() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let person = Person::new("pat").invited(&node, "");
-    let (known, unknown) = (person.wire(&node), stranger(&node, &person));
+    let known = person.wire(&node);
+    let unknown = stranger(&node, &person);
     for (_, _, path, who) in CALLS {
         let expected = match who {
             CallRule::Login => Code::Internal,
@@ -157,7 +158,8 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
     nodes[0].secret("shop-db", b"value");
     nodes[0].service("shop-web", &[], "echo here; sleep 1000");
     nodes[0].logs_with("shop-web", "here");
-    let (root, wires) = (Wire::of(&nodes[0]), nodes.each_ref().map(|node| dev.wire(node)));
+    let root = Wire::of(&nodes[0]);
+    let wires = nodes.each_ref().map(|node| dev.wire(node));
     let binding = v1::Binding {
         subject: "dev".into(),
         role: "developer".into(),
@@ -384,7 +386,8 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let asked = call_with_retry(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
     let login =
         alice.login(&v1::ChallengeResponse::decode(asked.as_slice()).unwrap(), &own.cert.pem());
-    let (connected, wire) = (Instant::now(), connect());
+    let connected = Instant::now();
+    let wire = connect();
     call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
     let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
     // If this took more than a few seconds, the client has reconnected, and the new connection is
@@ -425,8 +428,8 @@ fn request_ids_are_per_caller_and_changes_exclude_reads() {
 fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let [node] = cluster::nodes().map(serving);
     let _daemon = node.start_cluster();
-    let ([issuer, forger], job) =
-        ([(); 2].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
+    let [issuer, forger] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
+    let job = Person::without_key("job");
     let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
     node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
     as_root(&node, "access trust job ci sub=job");

@@ -84,7 +84,8 @@ impl Issuer {
         let listener = runtime
             .block_on(TcpListener::bind(SocketAddr::new(address.parse().unwrap(), 0)))
             .unwrap();
-        let (url, key) = (format!("https://{}", listener.local_addr().unwrap()), new_key());
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let key = new_key();
         let state = State {
             url,
             key,
@@ -133,7 +134,9 @@ impl State {
 
     pub(crate) fn keys(&self) -> String {
         let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-        let (kid, x, y) = (self.key_id(), encode_url(x), encode_url(y));
+        let kid = self.key_id();
+        let x = encode_url(x);
+        let y = encode_url(y);
         json!({"keys": [{"kid": kid, "kty": "EC", "crv": "P-256", "x": x, "y": y}]}).to_string()
     }
 
@@ -150,7 +153,8 @@ impl State {
 
     /// Returns the status with any extra headers, and the body. Returns `None` to never respond.
     fn respond(&mut self, head: &str) -> Option<(String, String)> {
-        let (url, path) = (&self.url, head.split(' ').nth(1).unwrap_or_default());
+        let url = &self.url;
+        let path = head.split(' ').nth(1).unwrap_or_default();
         self.discovery_requests += u64::from(path == "/.well-known/openid-configuration");
         let described =
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
@@ -184,7 +188,8 @@ async fn serve(
     state: Arc<Mutex<State>>,
     stream: TcpStream,
 ) -> io::Result<()> {
-    let (mut stream, mut head) = (acceptor.accept(stream).await?, Vec::new());
+    let mut stream = acceptor.accept(stream).await?;
+    let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);
     }

@@ -15,7 +15,8 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let line = as_root(&node, "access invite -q alice");
-    let (alice, mallory) = (Person::new("alice"), Person::new("mallory"));
+    let alice = Person::new("alice");
+    let mallory = Person::new("mallory");
     // If the root digest is wrong, the client does not send the invitation code, so the code
     // remains valid.
     let digest = line.split('/').nth(3).unwrap();
@@ -38,7 +39,8 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
-    let (folder, copy) = (alice.session_folder(), alice.home().path("copy"));
+    let folder = alice.session_folder();
+    let copy = alice.home().path("copy");
     let mode = |file| fs::metadata(folder.join(file)).unwrap().permissions().mode() & 0o777;
     assert_eq!([".", "key.pem"].map(mode), [0o700, 0o600]);
 

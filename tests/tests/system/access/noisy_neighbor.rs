@@ -166,14 +166,18 @@ fn noisy_neighbor_does_not_block_other_teams() {
         node.with_environment(settings.map(|(name, value)| (name.to_owned(), value)).into())
     });
     let daemons = cluster::form(&nodes);
-    let (root, alice) = (&nodes[0], developer("alice", &nodes[1], "bank"));
+    let root = &nodes[0];
+    let alice = developer("alice", &nodes[1], "bank");
     let mallory = Attacker(developer("mallory", root, "shop"));
     alice.coffer_reading("secret create bank-pw -", b"first").succeeded();
     alice.coffer("service create --name bank-web --mode global --update-monitor 0s --secret bank-pw -- sleep 100000").succeeded();
     let wires = nodes.each_ref().map(|node| mallory.0.wire(node));
-    let (first_term, is_over, reads) = (term(root), AtomicBool::new(false), reads());
+    let first_term = term(root);
+    let is_over = AtomicBool::new(false);
+    let reads = reads();
     mallory.prepare();
-    let (listeners, streams) = (nodes.each_ref().map(|node| mallory.0.wire(node)), streams());
+    let listeners = nodes.each_ref().map(|node| mallory.0.wire(node));
+    let streams = streams();
     let _never_read: Vec<_> = pairs(&listeners, &streams)
         .map(|(wire, (path, message))| wire.stream(path, message.clone()).unwrap())
         .collect();

@@ -15,8 +15,8 @@ use crate::access::people::{Background, LOGIN_ENDED, Person, as_root, refused, s
 fn oidc_login_works_by_invitation_or_group() {
     let packages = packages::npm("oidc-provider", &["oidc-provider@9.16.1"]);
     let hosts = Hosts::for_test(2);
-    let (folder, script) =
-        (Scratch::new(), binaries::source_tree().join("tests/tests/system/access/provider.mjs"));
+    let folder = Scratch::new();
+    let script = binaries::source_tree().join("tests/tests/system/access/provider.mjs");
     certified(&hosts.outside(), &folder);
     let mut provider = Command::new(&script);
     provider.arg("serve").arg(packages).arg(hosts.outside()).current_dir(folder.folder());
@@ -25,12 +25,10 @@ fn oidc_login_works_by_invitation_or_group() {
     let node = serving(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
-    let (url, ca) = (
-        wait_for("the provider is listening", || fs::read_to_string(folder.path("url")).ok()),
-        folder.path("ca.pem"),
-    );
-    let (line, laptop) =
-        (as_root(&node, "access login-line"), Person::without_key("laptop").on_host(hosts.host(1)));
+    let url = wait_for("the provider is listening", || fs::read_to_string(folder.path("url")).ok());
+    let ca = folder.path("ca.pem");
+    let line = as_root(&node, "access login-line");
+    let laptop = Person::without_key("laptop").on_host(hosts.host(1));
     let browsing = |who: &str, line: &str| {
         let mut login = laptop.coffer_command(line);
         Run::of(login.env("BROWSER", &script).env("WHO", who).env("NODE_EXTRA_CA_CERTS", &ca), b"")

@@ -81,7 +81,8 @@ impl Person {
 
     /// Moves the user's key into an SSH agent and deletes the key file.
     pub(crate) fn with_agent(self) -> Self {
-        let (socket, mut agent) = (self.home.path("agent"), clean(Path::new("ssh-agent")));
+        let socket = self.home.path("agent");
+        let mut agent = clean(Path::new("ssh-agent"));
         agent.args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).stderr(Stdio::null());
         let person = Self { agent: Some(Background(agent.spawn().unwrap())), ..self };
         wait_until("the agent has the key", || {

@@ -32,7 +32,8 @@ impl Person {
     /// Runs `coffer` as a GitHub Actions job with the given claims.
     fn on_github(&self, line: &str, github: &Issuer, claims: Value) -> Run {
         github.state().job = claims;
-        let (url, ca) = (format!("{}/job?api-version=2.0", github.url()), github.ca());
+        let url = format!("{}/job?api-version=2.0", github.url());
+        let ca = github.ca();
         let variables = [
             ("ACTIONS_ID_TOKEN_REQUEST_URL", url.as_str()),
             ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", BEARER),
@@ -47,9 +48,11 @@ impl Person {
 fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     let hosts = Hosts::for_test(3);
     let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
-    let (_daemons, github) = (cluster::form(&nodes), Issuer::at(&hosts.outside()));
+    let _daemons = cluster::form(&nodes);
+    let github = Issuer::at(&hosts.outside());
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let (leader, follower) = (&nodes[at], &nodes[1 - at]);
+    let leader = &nodes[at];
+    let follower = &nodes[1 - at];
     leader.secret("shop-db", b"shop's own");
     leader.secret("shop-key", b"not for it");
     as_root(leader, &format!("access issuer add github --kind github {}", github.flags()));
@@ -106,8 +109,8 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
 fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     let [node] = cluster::nodes().map(serving);
     let _daemon = node.start_cluster();
-    let ([gitlab, east, west], job) =
-        ([(); 3].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
+    let [gitlab, east, west] = [(); 3].map(|()| Issuer::at("127.0.0.1"));
+    let job = Person::without_key("job");
     for (name, kind, issuer) in
         [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
     {
@@ -117,8 +120,8 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
     let main = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
     let screen = as_root(&node, &format!("access trust ci {main}"));
-    let (login, audience) =
-        (login_in(&screen).replace(" --as ci", ""), word_after(&screen, "aud: "));
+    let login = login_in(&screen).replace(" --as ci", "");
+    let audience = word_after(&screen, "aud: ");
     let claims = json!({"iss": "https://gitlab", "project_id": "42", "ref_protected": "true", "ref_path": "refs/heads/main", "ref": "main"});
     let on_gitlab = |line: &str, audience| {
         job.coffer_with(line, &[("COFFER_JWT", &gitlab.state().sign(audience, &claims))])
@@ -137,7 +140,8 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
     );
     assert!(!screen.contains("coffer exec"), "a deployer cannot read values: {screen}");
 
-    let (sub, file) = ("system:serviceaccount:shop:web", job.home().path("jwt"));
+    let sub = "system:serviceaccount:shop:web";
+    let file = job.home().path("jwt");
     as_root(
         &node,
         &format!("access trust pod west sub={sub} /kubernetes.io/serviceaccount/uid=u1"),
@@ -169,10 +173,8 @@ fn token_is_shown_once_network_bound_and_revocable() {
     );
     refused(node.coffer(&words(&format!("{create} --until never"))), "within a year");
     let screen = as_root(&node, &create);
-    let (token, login) = (
-        format!("coffer_{}", word_after(&screen, "coffer_")),
-        login_in(&screen).replace("FILE", "-"),
-    );
+    let token = format!("coffer_{}", word_after(&screen, "coffer_"));
+    let login = login_in(&screen).replace("FILE", "-");
     let listed = || as_root(&node, "access token ls --format json");
     assert!(listed().contains(r#""LastUsed":"never""#));
 
@@ -206,7 +208,8 @@ fn token_is_shown_once_network_bound_and_revocable() {
 fn misbehaving_or_forbidden_issuer_is_not_added() {
     let hosts = Hosts::for_test(1);
     let node = Node::for_test().on_host(&hosts, 0);
-    let (_daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
+    let _daemon = node.start_cluster();
+    let issuer = Issuer::at(&hosts.outside());
     let add =
         |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
     refused(add(&issuer.flags().replace("--private", "")), "is a private address");
@@ -240,13 +243,16 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     let mut environment = faketime::environment(&node);
     environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
     let node = node.with_environment(environment);
-    let (daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
+    let daemon = node.start_cluster();
+    let issuer = Issuer::at(&hosts.outside());
     as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
     let screen = as_root(&node, "access trust job ci sub=job");
-    let (login, job) = (login_in(&screen).replace("FILE", "-"), Person::without_key("job"));
+    let login = login_in(&screen).replace("FILE", "-");
+    let job = Person::without_key("job");
     let sign = || issuer.state().sign(&word_after(&screen, "audience "), &json!({"sub": "job"}));
     let show = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
-    let (first, since) = (sign(), Instant::now());
+    let first = sign();
+    let since = Instant::now();
     show(&first).assert_ok();
     assert_eq!(issuer.state().discovery_requests, 1, "the keys should be cached");
 
@@ -281,7 +287,8 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
 
     issuer.state().behavior = Behavior::Down;
     drop(daemon);
-    let (_daemon, before) = (node.start(), issuer.state().discovery_requests);
+    let _daemon = node.start();
+    let before = issuer.state().discovery_requests;
     wait_until("a login fails because the restart cleared the key cache", || {
         show(&sign()).stderr.contains("cannot fetch the keys")
     });

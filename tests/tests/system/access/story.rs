@@ -32,7 +32,8 @@ fn team_members_can_do_only_what_their_roles_allow() {
     let nodes = [0, 1].map(|at| serving(Node::for_test().on_host(&hosts, at)));
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let (leader, follower) = (&nodes[at], &nodes[1 - at]);
+    let leader = &nodes[at];
+    let follower = &nodes[1 - at];
     leader.secret("shop-db", b"shop's own");
     leader.secret("prod-db", b"production's own");
     let person = |name, laptop| Person::new(name).on_host(hosts.host(laptop));
@@ -199,7 +200,8 @@ impl Team<'_> {
     }
 
     fn suspension_takes_effect_immediately(&self) {
-        let (leaver, seen) = (&self.leaver, self.leaver.home().path("events"));
+        let leaver = &self.leaver;
+        let seen = self.leaver.home().path("events");
         assert_eq!(leaver.coffer("secret read shop-db").assert_ok(), "shop's own");
         let mut events = leaver.coffer_command("events --since 1h");
         events.stdout(File::create(&seen).unwrap()).stderr(Stdio::null());

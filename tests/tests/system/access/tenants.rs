@@ -47,7 +47,8 @@ fn expensive_templates_are_refused_and_other_services_start() {
     let nodes = serving_nodes::<3>();
     let _daemons = cluster::form(&nodes);
     let node = &nodes[0];
-    let (mallory, alice) = (developer("mallory", node, "shop"), developer("alice", node, "bank"));
+    let mallory = developer("mallory", node, "shop");
+    let alice = developer("alice", node, "bank");
     let name = "n".repeat(200_000);
     let bomb = format!("{{{{${name} := 1}}}}{{{{range 999999}}}}{{{{$_ := ${name}}}}}{{{{end}}}}");
     mallory
@@ -99,7 +100,8 @@ fn task_data_limit_leaves_room_for_other_teams() {
 fn each_prefix_is_limited_to_a_quarter_of_capacity() {
     let node = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB);
     let daemon = node.start_cluster();
-    let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
+    let mallory = developer("mallory", &node, "shop");
+    let alice = developer("alice", &node, "bank");
     let create = |who: &Person, name: &str| {
         who.coffer_reading(&format!("config create {name} -"), &vec![b'x'; 900_000])
     };
@@ -266,7 +268,8 @@ fn open_old_revisions_count_against_the_node_budget() {
 fn audit_flood_does_not_evict_other_callers_records() {
     let node = node_with("COFFERD_AUDIT_MAX_BYTES", 16 * MIB);
     let daemon = node.start_cluster();
-    let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
+    let mallory = developer("mallory", &node, "shop");
+    let alice = developer("alice", &node, "bank");
     alice.coffer_reading("secret create bank-pw -", b"value").succeeded();
     alice.coffer("secret rm bank-pw").succeeded();
     let records = || node.coffer(&words("audit --changes --since 1h --who alice"));

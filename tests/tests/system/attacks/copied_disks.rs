@@ -53,7 +53,8 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
 fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let nodes = nodes::<3>();
     let mut managers = form(&nodes);
-    let (own, copied) = (id(&nodes[2]), credentials(&nodes[2]));
+    let own = id(&nodes[2]);
+    let copied = credentials(&nodes[2]);
     managers.pop().expect("three daemons were started").kill();
     let demoted = |node: &Node| node.coffer(&["node", "demote", &own]).code == Some(0);
     wait_until("the manager is demoted", || demoted(&nodes[0]));

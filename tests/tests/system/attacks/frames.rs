@@ -177,11 +177,13 @@ const EXPIRES_AFTER: Duration = Duration::from_secs(4);
 fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let nodes = nodes::<2>();
     let [manager, worker] = &nodes;
-    let (daemon, _working) = (manager.start_cluster(), worker.start());
+    let daemon = manager.start_cluster();
+    let _working = worker.start();
     join(worker, manager, &token(manager, "worker")).assert_ok();
     let own = membership(manager);
     let unknown_node = NodeId::from_entropy([9; 17]);
-    let (stolen, cluster) = (StolenRoot::of(manager), own.cluster.as_str());
+    let stolen = StolenRoot::of(manager);
+    let cluster = own.cluster.as_str();
     let forged = stolen.manager(cluster, unknown_node.as_str());
     let short = stolen.manager_for(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
     let admit = "/coffer.v1.Managers/Admit";

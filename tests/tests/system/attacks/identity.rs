@@ -68,7 +68,8 @@ fn claimed_sender_must_match_the_certificate() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
-    let (impostor, other) = (Impostor::of(&nodes[2]), Impostor::of(&nodes[1]));
+    let impostor = Impostor::of(&nodes[2]);
+    let other = Impostor::of(&nodes[1]);
     let honest = impostor.envelope(&nodes[0]);
     let read =
         |envelope| impostor.call_as(&nodes[0], envelope, "/coffer.v1.Raft/ReadIndex", &Empty {});

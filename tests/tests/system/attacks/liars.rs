@@ -117,7 +117,8 @@ fn planted_data_key_is_unused_after_manager_removal() {
     let nodes = nodes::<2>();
     let daemons = form(&nodes);
     wait_settled(&nodes);
-    let (victim, impostor) = (&nodes[0], Impostor::of(&nodes[1]));
+    let victim = &nodes[0];
+    let impostor = Impostor::of(&nodes[1]);
     victim.secret("before", b"value");
     let planted = [7; 32];
     let vote = field(1, &[number(2, impostor.raft_id()), number(3, 1)].concat());
@@ -148,11 +149,15 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let lead = leader(&nodes.each_ref());
-    let (impostor, victim) = (Impostor::of(&nodes[(lead + 1) % 3]), &nodes[(lead + 2) % 3]);
-    let (old, new) = (peer_keys(victim).unwrap().current.pin().0, [7; 32]);
+    let impostor = Impostor::of(&nodes[(lead + 1) % 3]);
+    let victim = &nodes[(lead + 2) % 3];
+    let old = peer_keys(victim).unwrap().current.pin().0;
+    let new = [7; 32];
     let keys = [field(1, &old), field(2, &new)].concat();
     let seat = [field(1, id(victim).as_bytes()), number(2, membership(victim).raft_id)].concat();
-    let (admit, add_key, confirm_key) = (field(3, &keys), field(4, &keys), field(5, &new));
+    let admit = field(3, &keys);
+    let add_key = field(4, &keys);
+    let confirm_key = field(5, &new);
     for change in [admit, add_key, confirm_key] {
         let request = field(1, &field(130, &[seat.clone(), change].concat()));
         let answer = impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request]);

@@ -27,8 +27,10 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     wait_settled(&nodes[..3]);
     nodes[0].secret("before", b"value");
-    let (gone, stays) = (&nodes[2], [&nodes[0], &nodes[1]]);
-    let (gone_id, old_token) = (id(gone), token(gone, "manager"));
+    let gone = &nodes[2];
+    let stays = [&nodes[0], &nodes[1]];
+    let gone_id = id(gone);
+    let old_token = token(gone, "manager");
     let impostor = Impostor::of(gone);
     daemons[2].take().unwrap().kill();
     wait_listed(stays[0], &gone_id, "Down Unreachable");
@@ -76,7 +78,8 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
     wait_settled(&nodes);
     nodes[0].secret("before", b"value");
     let lead = leader(&nodes.each_ref());
-    let (forced, stays) = (&nodes[(lead + 1) % 3], [&nodes[lead], &nodes[(lead + 2) % 3]]);
+    let forced = &nodes[(lead + 1) % 3];
+    let stays = [&nodes[lead], &nodes[(lead + 2) % 3]];
     wait_until("the follower has the secret", || names(forced) == "before\n");
     let forced_id = id(forced);
     let old = [Impostor::of(forced), Impostor::of(stays[0])];

@@ -105,8 +105,10 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     wait_settled(&nodes);
-    let (off, gone) = (&nodes[2], &nodes[3]);
-    let (impostor, gone_id) = (Impostor::of(gone), id(gone));
+    let off = &nodes[2];
+    let gone = &nodes[3];
+    let impostor = Impostor::of(gone);
+    let gone_id = id(gone);
     let disk = credentials(gone);
     daemons[2].take().expect("the daemon is running").kill();
     demote(&nodes[0], &gone_id);
@@ -146,7 +148,8 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     join(worker, &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let worker_id = worker.coffer(&["info", "--format", "{{.Swarm.NodeID}}"]);
     let gone = &nodes[1];
-    let (gone_id, disk) = (id(gone), credentials(gone));
+    let gone_id = id(gone);
+    let disk = credentials(gone);
     wait_until("the worker knows both managers", || {
         worker.coffer(&["status"]).code == Some(0) && leader(&[&nodes[0], gone]) < 2
     });
@@ -179,8 +182,10 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
     assert!(!asks(&nodes[0]));
-    let (gone, own) = (&nodes[1], membership(&nodes[0]));
-    let (gone_id, disk) = (id(gone), Impostor::of(gone));
+    let gone = &nodes[1];
+    let own = membership(&nodes[0]);
+    let gone_id = id(gone);
+    let disk = Impostor::of(gone);
     demote(&nodes[0], &gone_id);
     managers.pop().expect("two daemons were started").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
@@ -208,7 +213,8 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
 fn join_token_is_not_sent_to_a_substituted_manager() {
     let nodes = nodes::<3>();
     let mut managers = form(&nodes[..2]);
-    let (gone, disk) = (&nodes[1], credentials(&nodes[1]));
+    let gone = &nodes[1];
+    let disk = credentials(&nodes[1]);
     demote(&nodes[0], &id(gone));
     managers.pop().expect("two daemons were started").kill();
     let addr = gone.address().expect("the node has an address").to_owned();

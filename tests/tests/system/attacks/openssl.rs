@@ -48,7 +48,8 @@ const OTHER: [(&str, &str); 2] = [
 fn strict_openssl_trusts_manager_certificates() {
     needs::programs(&["openssl"]);
     let nodes = nodes::<3>();
-    let (managers, late) = (&nodes[..2], &nodes[2]);
+    let managers = &nodes[..2];
+    let late = &nodes[2];
     let _daemons = form(managers);
     let _late = late.start();
     let [certificate, key] = OTHER.map(|(name, text)| {
@@ -58,7 +59,8 @@ fn strict_openssl_trusts_manager_certificates() {
     });
     let brought = ["--ca-cert", certificate.as_str(), "--ca-key", key.as_str()];
     for change in [&[][..], &brought, &["--compromised"]] {
-        let (before, began) = (token(&nodes[0], "worker"), Instant::now());
+        let before = token(&nodes[0], "worker");
+        let began = Instant::now();
         if !change.is_empty() {
             let rotate = ["cluster", "ca", "--rotate", "-q"];
             let run = nodes[0].coffer(&[&rotate[..], change].concat());

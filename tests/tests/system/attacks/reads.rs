@@ -26,7 +26,8 @@ fn damage(node: &Node) {
             continue;
         }
         for block in DAMAGED {
-            let (at, mut byte) = (block * BLOCK + 1_234, [0]);
+            let at = block * BLOCK + 1_234;
+            let mut byte = [0];
             file.read_exact_at(&mut byte, at).unwrap();
             file.write_all_at(&[byte[0] ^ 0x55], at).unwrap();
         }

@@ -81,7 +81,8 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     let _daemons = [manager.start_cluster(), worker.start()];
     // Both nodes run on this machine, so the worker reports the same hostname as the manager.
     join(worker, manager, &token(manager, "worker")).assert_ok();
-    let (own, liar) = (id(manager), id(worker));
+    let own = id(manager);
+    let liar = id(worker);
     let hostname =
         manager.coffer(&["node", "inspect", "--format", "{{.Description.Hostname}}", &own]);
     let hostname = hostname.word();

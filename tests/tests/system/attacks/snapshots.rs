@@ -89,7 +89,8 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
     nodes[0].coffer(&["cluster", "rotate-keys"]).assert_ok();
     let foreign_daemon = foreign.start_cluster();
     foreign.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    let (own, foreign) = (newest(&nodes[2]), newest(&foreign));
+    let own = newest(&nodes[2]);
+    let foreign = newest(&foreign);
     drop(foreign_daemon);
     let impostor = Impostor::of(&nodes[2]);
     daemons.pop().expect("three daemons were started").kill();

@@ -167,7 +167,8 @@ fn no_certificate_is_issued_without_a_majority() {
     wait_settled(&nodes);
     let token = token(&nodes[0], "manager");
     let led = leader(&nodes.each_ref());
-    let (by, csr) = (Impostor::of(&nodes[led]), request());
+    let by = Impostor::of(&nodes[led]);
+    let csr = request();
     let others = [(led + 1) % 3, (led + 2) % 3];
     for other in others {
         daemons[other].take().expect("the daemon is running").kill();

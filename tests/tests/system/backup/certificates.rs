@@ -27,7 +27,8 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     old.coffer(&["cluster", "rotate-keys"]).assert_ok();
     assert_eq!(files_with(&[Marker::of(line.as_bytes())], &old.state_dir()).0, [""; 0]);
 
-    let (backup, _new) = (text(&save(&old, "cluster.age")), new.start());
+    let backup = text(&save(&old, "cluster.age"));
+    let _new = new.start();
     let identity = file(&new, "key.txt", IDENTITY.as_bytes());
     new.coffer(&["backup", "restore", "-i", &identity, &backup]).assert_ok();
     new.logs_with("web", line);

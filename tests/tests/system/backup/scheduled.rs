@@ -83,10 +83,8 @@ fn follower_takes_backups_and_keeps_the_newest() {
     // Each file is an ordinary backup with mode 0600, and only the recipient's key opens it.
     let newest = dir.join(files(&dir).last().unwrap());
     assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
-    let (key, other) = (
-        file(&nodes[0], "key.txt", IDENTITY.as_bytes()),
-        file(&nodes[0], "other.txt", OTHER.as_bytes()),
-    );
+    let key = file(&nodes[0], "key.txt", IDENTITY.as_bytes());
+    let other = file(&nodes[0], "other.txt", OTHER.as_bytes());
     let newest = newest.to_str().unwrap();
     let output = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
     assert!(output.contains("1 secret,"), "{output}");

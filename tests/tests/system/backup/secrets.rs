@@ -14,7 +14,8 @@ fn individual_secrets_are_restored_as_new_versions() {
     node.secret("db", b"saved");
     node.secret("other", b"saved");
     node.coffer_reading(&words("secret create --json prod/key -"), br#"{"a":"b"}"#).succeeded();
-    let (backup, key) = (text(&save(&node, "all.age")), file(&node, "key", IDENTITY.as_bytes()));
+    let backup = text(&save(&node, "all.age"));
+    let key = file(&node, "key", IDENTITY.as_bytes());
     for name in ["db", "other"] {
         node.coffer_reading(&["secret", "rotate", name, "-"], b"newer").succeeded();
     }
@@ -41,7 +42,8 @@ fn restored_cluster_can_undelete_secrets() {
     let daemon = old.start_cluster();
     old.secret("db", b"saved");
     as_root(&old, "secret rm db");
-    let (backup, key) = (text(&save(&old, "all.age")), file(&old, "key", IDENTITY.as_bytes()));
+    let backup = text(&save(&old, "all.age"));
+    let key = file(&old, "key", IDENTITY.as_bytes());
     daemon.stop();
     let daemon = new.start();
     as_root(&new, &format!("backup restore -i {key} {backup}"));
@@ -56,7 +58,8 @@ fn restored_secrets_keep_their_expiry() {
     let new = Node::for_test();
     let _daemons = [old.start_cluster(), new.start()];
     as_root(&old, "secret create --generate --expires 2001-01-31 --max-age 9d --warn-before 1h db");
-    let (backup, key) = (text(&save(&old, "all.age")), file(&old, "key", IDENTITY.as_bytes()));
+    let backup = text(&save(&old, "all.age"));
+    let key = file(&old, "key", IDENTITY.as_bytes());
     as_root(&old, "secret rotate --generate --expires never db");
     for (node, flags) in [(&old, "--only db"), (&new, "")] {
         as_root(node, &format!("backup restore -i {key} {flags} {backup}"));

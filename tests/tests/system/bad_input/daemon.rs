@@ -153,7 +153,8 @@ fn unprivileged_daemon_suggests_rootless_mode() {
     if is_root() {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     }
-    let (state, run) = (scratch.path("state"), scratch.path("run"));
+    let state = scratch.path("state");
+    let run = scratch.path("run");
     command.arg("--state-dir").arg(&state).arg("--run-dir").arg(&run);
     let Run { code, stdout, stderr } = Run::of(&mut command, b"");
     assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");

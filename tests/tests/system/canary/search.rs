@@ -82,7 +82,8 @@ fn contains(bytes: &[u8], form: &[u8]) -> bool {
 
 /// Returns the files under a directory that contain a marker, and the number of files searched.
 pub(crate) fn files_with(markers: &[Marker], folder: &Path) -> (Vec<String>, usize) {
-    let (mut found, mut searched) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut searched = 0;
     for entry in fs::read_dir(folder).unwrap().flatten() {
         let path = entry.path();
         let kind = entry.file_type().unwrap();

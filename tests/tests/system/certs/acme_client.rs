@@ -90,7 +90,8 @@ pub(super) struct Server {
 impl Server {
     /// Waits until the manager serves ACME.
     pub(super) fn of(node: &Node) -> Self {
-        let (ca, mut roots) = (as_root(node, "cluster api --ca") + "\n", RootCertStore::empty());
+        let ca = as_root(node, "cluster api --ca") + "\n";
+        let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&ca).unwrap().remove(0).into()).unwrap();
         let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let server = Self { addr: api_addr(node), host: api_addr(node), ca, tls: Arc::new(tls) };
@@ -108,8 +109,11 @@ impl Server {
         let socket = TcpStream::connect(&self.addr).ok()?;
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).unwrap();
         let tls = ClientConnection::new(Arc::clone(&self.tls), name).unwrap();
-        let (mut stream, mut text) = (StreamOwned::new(tls, socket), String::new());
-        let (path, host, length) = (path(to), &self.host, body.len());
+        let mut stream = StreamOwned::new(tls, socket);
+        let mut text = String::new();
+        let path = path(to);
+        let host = &self.host;
+        let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
              Content-Type: {kind}\r\nContent-Length: {length}\r\n\r\n{body}"
@@ -165,7 +169,8 @@ impl Client {
             "alg": "ES256", "url": self.server.url(resource), "nonce": self.server.nonce(),
             "kid": self.account, "jwk": self.account.is_none().then(|| jwk(&self.key)),
         });
-        let (random, der) = (SystemRandom::new(), self.key.serialized_der());
+        let random = SystemRandom::new();
+        let der = self.key.serialized_der();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &random).unwrap();
         jws(merged(header, changes), payload, |text| key.sign(&random, text).unwrap())
     }
@@ -193,7 +198,8 @@ impl Client {
     /// Gets a certificate. Returns its chain as DER, and a client that has its key.
     #[track_caller]
     pub(super) fn issue(&self, names: &[&str], extra: Value) -> (Vec<Vec<u8>>, Self) {
-        let (order, holder) = (self.order(names, extra).json(201), Self::new(&self.server));
+        let order = self.order(names, extra).json(201);
+        let holder = Self::new(&self.server);
         let order = self.finalize(&order, &csr(names, &holder.key)).json(200);
         (pem_to_der(&self.read(&order["certificate"]).body).unwrap(), holder)
     }

@@ -110,7 +110,8 @@ fn is_revoked(node: &Node, serial: &str) -> bool {
 fn clients_issue_renew_and_revoke_across_a_leader_change() {
     needs::programs(&["openssl"]);
     let nodes = serving_nodes::<3>();
-    let (home, names) = (Scratch::new(), ["curl", "certbot", "lego", "dehydrated", "caddy"]);
+    let home = Scratch::new();
+    let names = ["curl", "certbot", "lego", "dehydrated", "caddy"];
     let path = programs::install(&home, &names);
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());

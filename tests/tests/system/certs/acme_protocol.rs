@@ -49,7 +49,8 @@ fn certificate_id(chain: &[Vec<u8>]) -> String {
 fn forged_and_malformed_requests_are_refused() {
     with_server(|_, server, eab| {
         let [client, other] = [(); 2].map(|()| Client::registered(server, eab));
-        let (url, order) = (server.url("new-order"), identifiers(WWW).to_string());
+        let url = server.url("new-order");
+        let order = identifiers(WWW).to_string();
         for (changes, status, kind) in [
             (json!({"alg": "none"}), 400, "badSignatureAlgorithm"),
             (json!({"alg": "HS256"}), 400, "badSignatureAlgorithm"),
@@ -85,7 +86,8 @@ fn forged_and_malformed_requests_are_refused() {
 #[test]
 fn requests_signed_for_another_server_cannot_be_relayed() {
     with_server(|node, server, eab| {
-        let (client, mut evil) = (Client::registered(server, eab), server.clone());
+        let client = Client::registered(server, eab);
+        let mut evil = server.clone();
         evil.host = "evil.example".into();
         let url = evil.url("new-order");
         let jws = client.sign(&url, &identifiers(WWW).to_string(), json!({"url": url}));
@@ -93,7 +95,8 @@ fn requests_signed_for_another_server_cannot_be_relayed() {
             evil.post(&url, &jws).problem(403, "unauthorized").to_string().contains("api-name")
         );
         let own = rcgen::generate_simple_self_signed([]).unwrap();
-        let (cert, key) = (own.cert.pem(), own.signing_key.serialize_pem());
+        let cert = own.cert.pem();
+        let key = own.signing_key.serialize_pem();
         let request = v1::AcmeRequest { url, jws: jws.to_string().into() }.encode_to_vec();
         for wire in [Wire::remote(&api_addr(node), &server.ca, &cert, &key), Wire::of(node)] {
             let code = wire.code("/coffer.v1.Acme/Submit", request.clone());
@@ -105,7 +108,8 @@ fn requests_signed_for_another_server_cannot_be_relayed() {
 #[test]
 fn registration_needs_a_valid_external_account_binding() {
     with_server(|node, server, eab| {
-        let (client, single) = (Client::new(server), Eab::create(node, SHOP));
+        let client = Client::new(server);
+        let single = Eab::create(node, SHOP);
         assert_eq!(race(|| Client::new(server).register(&single).status), [201, 403, 403, 403]);
         client.post("new-account", json!({})).problem(403, "externalAccountRequired");
         let lookup = || client.post("new-account", json!({"onlyReturnExisting": true}));
@@ -203,8 +207,10 @@ fn orders_are_limited_to_the_keys_names() {
 fn finalize_issues_one_certificate_for_the_ordered_names() {
     with_server(|node, server, eab| {
         let [client, other] = [(); 2].map(|()| Client::registered(server, eab));
-        let (names, key) = (["a.shop.example", "b.shop.example"], KeyPair::generate().unwrap());
-        let (order, good) = (client.order(&names, json!({})).json(201), csr(&names, &key));
+        let names = ["a.shop.example", "b.shop.example"];
+        let key = KeyPair::generate().unwrap();
+        let order = client.order(&names, json!({})).json(201);
+        let good = csr(&names, &key);
         let mut forged = good.clone();
         *forged.last_mut().unwrap() ^= 1;
         for request in [
@@ -248,7 +254,8 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
         }
 
         // An attacker presents a certificate with the same serial number and its own key.
-        let (stranger, mut twin) = (Client::new(server), rcgen::CertificateParams::default());
+        let stranger = Client::new(server);
+        let mut twin = rcgen::CertificateParams::default();
         let serial = Summary::of_der(&chain[0]).unwrap().serial.unwrap();
         twin.serial_number = Some(serial.bytes().to_vec().into());
         stranger.revoke(twin.self_signed(&stranger.key).unwrap().der(), 0).json(403);
@@ -290,7 +297,8 @@ fn key_never_exceeds_the_rights_of_its_creator() {
         refused(create("--service bank --dns bank.coffer.internal"), "may not");
         refused(create("--dns .coffer.internal"), "");
         let eab = Eab::of(create("--service shop-web --dns .coffer.internal --uses 2"));
-        let (client, own) = (Client::registered(server, &eab), ["shop-web.coffer.internal"]);
+        let client = Client::registered(server, &eab);
+        let own = ["shop-web.coffer.internal"];
         client.order(&["bank.coffer.internal"], json!({})).problem(400, "rejectedIdentifier");
         client.issue(&own, json!({}));
         let listed = pat.coffer("cert acme ls").assert_ok();
@@ -335,7 +343,8 @@ fn state_survives_key_rotation_and_restart() {
     let (server, eab) = prepare(&node);
     let client = Client::registered(&server, &eab);
     let request = client.sign("new-order", &identifiers(WWW).to_string(), json!({}));
-    let (order, nonce) = (server.post("new-order", &request).json(201), server.nonce());
+    let order = server.post("new-order", &request).json(201);
+    let nonce = server.nonce();
     // The rotation writes a snapshot before it destroys the old key.
     node.coffer(&words("cluster rotate-keys")).succeeded();
     cluster::wait_for_newer_key(&[&node], 1);
@@ -353,8 +362,10 @@ fn nonces_and_accounts_work_on_every_manager() {
     let nodes = serving_nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let at = cluster::leader(&nodes.each_ref());
-    let (leader, survivor) = (&nodes[at], &nodes[(at + 1) % 3]);
-    let ((first, eab), leader_id) = (prepare(leader), cluster::id(leader));
+    let leader = &nodes[at];
+    let survivor = &nodes[(at + 1) % 3];
+    let (first, eab) = prepare(leader);
+    let leader_id = cluster::id(leader);
     let mut client = Client::registered(&first, &eab);
     let [spent, unused, read] = [(); 3].map(|()| json!({"nonce": first.nonce()}));
     let payload = identifiers(WWW).to_string();

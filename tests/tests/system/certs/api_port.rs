@@ -93,7 +93,8 @@ fn api_port_opens_after_init_and_after_unlocking() {
     let [node] = nodes();
     let daemon = node.start();
     as_root(&node, &format!("cluster init --autolock --api-addr 2376 --api-name {NAME}"));
-    let (ca, key) = (as_root(&node, "cluster api --ca"), as_root(&node, "cluster unlock-key -q"));
+    let ca = as_root(&node, "cluster api --ca");
+    let key = as_root(&node, "cluster unlock-key -q");
     assert!(serves(&node, &ca));
     daemon.stop();
     let _daemon = node.start();
@@ -109,7 +110,8 @@ fn api_port_opens_after_init_and_after_unlocking() {
 fn operators_certificate_is_reloaded_when_rotated() {
     let [node] = nodes();
     let daemon = node.start_cluster();
-    let ((old, old_key), (new, new_key)) = (pair(), pair());
+    let (old, old_key) = pair();
+    let (new, new_key) = pair();
     for (name, value) in [("cert", &old), ("key", &old_key), ("other", &new_key)] {
         node.secret(name, value.as_bytes());
     }
@@ -171,7 +173,8 @@ fn anonymous_requests_are_limited_in_size_and_number() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     as_root(&node, &format!("cluster update --api-addr 2376 --api-name {NAME}"));
-    let (ca, addr) = (as_root(&node, "cluster api --ca"), api_addr(&node));
+    let ca = as_root(&node, "cluster api --ca");
+    let addr = api_addr(&node);
     let status = |args: String| curl(&node, &ca, &format!("-i https://{NAME}/ {args}")).stdout;
     assert!(status(format!("-d {}", "x".repeat(64 << 10))).contains("HTTP/1.1 401"));
     assert!(status(format!("-d x{}", "x".repeat(64 << 10))).contains("HTTP/1.1 413"));
@@ -201,7 +204,8 @@ fn roots_and_revocation_lists_are_public() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     as_root(&node, &format!("cluster update --api-addr 2376 --api-name {NAME}"));
-    let (ca, addr) = (as_root(&node, "cluster api --ca"), api_addr(&node));
+    let ca = as_root(&node, "cluster api --ca");
+    let addr = api_addr(&node);
     for path in ["/certs/crl.pem", "/certs/ca.pem"] {
         assert_eq!(http_get(&addr, path).status, 404, "a download must not create the CA");
     }
@@ -240,7 +244,8 @@ fn workload_certificates_cannot_log_in() {
     });
     let node = node.with_environment(environment.into());
     // The certificate comes from another cluster, so this one has no record of it.
-    let (daemon, _other) = (node.start_cluster(), issuer.start_cluster());
+    let daemon = node.start_cluster();
+    let _other = issuer.start_cluster();
     fs::write(node.scratch().path("CA"), as_root(&issuer, "cert roots")).unwrap();
     as_root(&node, "cluster update --api-addr 2376");
     let web = node.scratch().path("web").display().to_string();

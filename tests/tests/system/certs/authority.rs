@@ -84,7 +84,8 @@ fn old_and_new_bundles_verify_in_every_phase() {
 fn new_signer_and_aborted_rotation_keep_the_root() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = shell(&node);
     sh.prints("coffer cert ca", "no CA for workloads yet");
     let unused = sh.ok("coffer cert roots");
     sh.prints("coffer cert ca", "in 10 years");
@@ -111,7 +112,8 @@ fn new_signer_and_aborted_rotation_keep_the_root() {
 fn a_compromised_workload_root_is_dropped_at_once() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = shell(&node);
     issue(&sh, "old");
     sh.ok("coffer cert ca rotate --root -d; coffer cert ca rotate --continue -d");
     issue(&sh, "next");
@@ -130,7 +132,8 @@ fn a_compromised_workload_root_is_dropped_at_once() {
 fn an_imported_ca_signs_within_its_constraints() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = shell(&node);
     issue(&sh, "own");
     sh.ok(ORGANIZATION);
     let import = |files, key| format!("cat {files} | coffer cert ca import --key {key} -");
@@ -157,7 +160,8 @@ fn an_imported_ca_signs_within_its_constraints() {
 fn an_organization_signs_and_replaces_the_signing_ca() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (daemon, sh) = (node.start_cluster(), shell(&node));
+    let daemon = node.start_cluster();
+    let sh = shell(&node);
     sh.ok(&format!(
         "{ORGANIZATION}
         coffer cert ca request > coffer.csr
@@ -184,7 +188,8 @@ fn an_organization_signs_and_replaces_the_signing_ca() {
 fn a_chain_under_the_node_root_is_refused() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     // The nodes' root cannot have domain components in its name.
     sh.ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
     sh.ok("coffer cluster ca --rotate -d --ca-cert root.pem --ca-key root.key");
@@ -196,7 +201,8 @@ fn a_chain_under_the_node_root_is_refused() {
 fn import_that_would_break_a_service_is_refused() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     let import = "cat issuing.pem root.pem | coffer cert ca import -d --key issuing.key -";
     sh.ok(ORGANIZATION);
     sh.ok("coffer service create --name web --cert web -- sleep 1000");

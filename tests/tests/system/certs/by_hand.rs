@@ -13,7 +13,8 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
     let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
-    let (sh, other) = (Shell(&nodes[1 - leader]), Shell(&nodes[leader]));
+    let sh = Shell(&nodes[1 - leader]);
+    let other = Shell(&nodes[leader]);
     let web = sh.ok("coffer cert issue -q -o web --service web");
     sh.ok("coffer cert profile create shop --dns .shop.example");
     let shop = sh.ok("coffer cert issue -q -o shop --profile shop --ttl 3d www.shop.example");
@@ -53,7 +54,8 @@ fn certificates_are_issued_and_revoked_through_a_follower() {
 fn issued_files_are_private_and_never_overwritten_silently() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     sh.fails("coffer cert issue -o tls bank.example", "does not allow");
     assert!(!sh.path("tls").exists());
     sh.prints("umask 0; coffer cert issue -o tls web", "Names:   web\n");
@@ -86,7 +88,8 @@ fn issued_files_are_private_and_never_overwritten_silently() {
 fn refusals_say_what_the_profile_allows() {
     needs::programs(&["openssl"]);
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     sh.ok("coffer cert profile create shop --dns .shop.example --ip 10.0.0.0/24 --max-ttl 10d
         csr() { openssl req -new -newkey ed25519 -nodes -keyout key -out \"$@\"; }
         csr good -subj /CN=a.shop.example -addext basicConstraints=CA:TRUE -outform DER
@@ -131,7 +134,8 @@ fn refusals_say_what_the_profile_allows() {
 #[test]
 fn renew_waits_for_tasks_and_shows_their_failures() {
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     for (name, exec) in [("plain", ""), ("good", ",exec=true"), ("bad", ",exec=false")] {
         sh.ok(&format!(
             "coffer service create -d --name {name} --cert target=tls{exec} -- sleep 600"
@@ -143,7 +147,8 @@ fn renew_waits_for_tasks_and_shows_their_failures() {
             let state = format!("coffer service ps {name} --format '{{{{.CurrentState}}}}'");
             sh.ok(&state).starts_with("Running") && field("Status") == "loaded"
         });
-        let (before, renew) = (field("Serial"), format!("coffer cert renew {name}"));
+        let before = field("Serial");
+        let renew = format!("coffer cert renew {name}");
         match name {
             "bad" => sh.fails(&renew, "certificate tls: "),
             _ => sh.prints(&renew, "1 of 1 certificates renewed"),
@@ -158,7 +163,8 @@ fn renew_waits_for_tasks_and_shows_their_failures() {
 #[ignore = "slow: run .ci/run"]
 fn renewal_that_stops_the_task_is_an_error() {
     let node = Node::for_test();
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     sh.ok("coffer service create --name web --cert web --cert-exec 'touch /tmp/stop; sleep 25' \
         --restart-condition none -- sh -c 'until [ -e /tmp/stop ]; do sleep 0.1; done'");
     sh.fails("coffer cert renew web", "web.1");

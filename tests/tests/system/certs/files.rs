@@ -217,7 +217,8 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
 #[ignore = "slow: run .ci/run"]
 fn worker_connects_directly_after_the_manager_rotates_its_key() {
     let [manager, worker] = cluster::nodes();
-    let (daemon, _worker_daemon) = (manager.start_cluster(), worker.start());
+    let daemon = manager.start_cluster();
+    let _worker_daemon = worker.start();
     cluster::add_worker(&worker, &manager);
     manager.coffer(&["cert", "profile", "create", "hosts", "--ip", "node"]).assert_ok();
     let deliver_certificate = |service| {
@@ -342,8 +343,8 @@ fn files_do_not_change_while_the_command_runs() {
 fn key_and_failed_command_survive_a_killed_daemon() {
     needs::root();
     let [manager, worker] = cluster::nodes();
-    let (first, supervised) =
-        (manager.start_cluster(), Daemon::start(&worker, worker.supervisor()));
+    let first = manager.start_cluster();
+    let supervised = Daemon::start(&worker, worker.supervisor());
     cluster::add_worker(&worker, &manager);
     // On SIGUSR2, the task proves that it has read its files by starting a process.
     let done = marker(&manager, "done");

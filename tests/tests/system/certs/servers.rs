@@ -134,7 +134,8 @@ impl Server {
             socket.write_all(self.start_tls)?;
             socket.read_exact(&mut [0])?;
         }
-        let (mut stream, mut response) = (StreamOwned::new(client(bundle), socket), Vec::new());
+        let mut stream = StreamOwned::new(client(bundle), socket);
+        let mut response = Vec::new();
         stream.write_all(self.request)?;
         // Not every server closes TLS cleanly, so only the response counts.
         let end = stream.read_to_end(&mut response);
@@ -199,7 +200,8 @@ impl Drop for LogsOnFailure<'_> {
 fn serves_throughout(server: &Server) {
     let node = Node::for_test();
     let root = debian_image(server.image.0, server.image.1);
-    let (daemon, address) = (start_with_mount(&node, root.to_str().unwrap()), own_address());
+    let daemon = start_with_mount(&node, root.to_str().unwrap());
+    let address = own_address();
     let _logs = LogsOnFailure(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
     server.start(&node, &address);

@@ -65,7 +65,8 @@ impl Shell<'_> {
     pub fn trusts(&self, roots: &str, chain: &str, name: &str) -> bool {
         let openssl =
             self.run(&format!("verify {chain} {roots} -purpose sslserver -verify_hostname {name}"));
-        let (mut store, chain) = (RootCertStore::empty(), self.certificates(chain));
+        let mut store = RootCertStore::empty();
+        let chain = self.certificates(chain);
         self.certificates(roots).into_iter().for_each(|root| store.add(root).unwrap());
         let verifier = WebPkiServerVerifier::builder(Arc::new(store)).build().unwrap();
         let name = name.try_into().unwrap();

@@ -32,7 +32,8 @@ fn four_verifiers_accept_workload_certificates_and_crls() {
     let node = Node::for_test();
     let programs = debian("tls-tools", &PROGRAMS);
     let modules = python("linters");
-    let (_daemon, sh) = (node.start_cluster(), Shell(&node));
+    let _daemon = node.start_cluster();
+    let sh = Shell(&node);
     sh.ok(ISSUE);
     let certtool = programs.join("usr/bin/certtool");
     let gnutls =

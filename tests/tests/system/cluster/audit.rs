@@ -15,10 +15,12 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
     needs::root();
     needs::fuse();
     let nodes = nodes::<3>();
-    let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());
+    let _managers = form(&nodes[..2]);
+    let worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let leads = leader(&[&nodes[0], &nodes[1]]);
-    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
+    let leader = &nodes[leads];
+    let follower = &nodes[1 - leads];
     ["db", "other"].iter().for_each(|name| drop(leader.secret(name, b"value")));
     let create =
         "service create -q -d --name web --secret db --constraint node.role==worker -- sh -c";
@@ -64,7 +66,8 @@ fn audit_paging_and_following_show_each_change_once() {
     (0..5).for_each(create);
     // A read ensures that both managers have applied all the changes.
     nodes.iter().for_each(|node| drop(coffer(node, "secret ls").assert_ok()));
-    let (cursor, output) = (nodes[0].scratch().path("cursor"), nodes[0].scratch().path("followed"));
+    let cursor = nodes[0].scratch().path("cursor");
+    let output = nodes[0].scratch().path("followed");
     let creates = "audit --call Secrets/Create --format {{.ObjectName}}";
     assert_eq!(coffer(&nodes[0], &format!("{creates} -n 2")).assert_ok(), "s3\ns4\n");
     let from_cursor = format!("{creates} --since 1h --cursor-file {}", cursor.display());

@@ -70,7 +70,8 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     // The backup has no root CA key either, so the restoring node contacts the CA before it has a
     // certificate.
     let file = |name| third.scratch().path(name).to_str().expect("test paths are UTF-8").to_owned();
-    let (words, backup) = (file("passphrase"), file("backup"));
+    let words = file("passphrase");
+    let backup = file("backup");
     fs::write(&words, "correct horse battery staple").expect("the file is writable");
     first.coffer(&["backup", "save", "--passphrase-file", &words, &backup]).assert_ok();
     let restored = third.coffer(&["backup", "restore", "--passphrase-file", &words, &backup]);

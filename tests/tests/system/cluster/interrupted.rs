@@ -64,7 +64,8 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
 #[ignore = "slow: run .ci/run"]
 fn an_interrupted_docker_request_finishes() {
     let nodes = nodes::<2>();
-    let (daemons, node) = (form(&nodes), &nodes[0]);
+    let daemons = form(&nodes);
+    let node = &nodes[0];
     node.service("web", &[], "exec sleep 1000");
     daemons[1].signal(Signal::STOP);
     let mut client = UnixStream::connect(node.socket()).unwrap();

@@ -31,7 +31,8 @@ fn rotation_names_the_manager_that_keeps_old_keys() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let leader = leader(&nodes.each_ref());
-    let (offline, follower) = ((leader + 1) % 3, &nodes[(leader + 2) % 3]);
+    let offline = (leader + 1) % 3;
+    let follower = &nodes[(leader + 2) % 3];
     let offline_id = id(&nodes[offline]);
     daemons.remove(offline).kill();
     wait_until("the manager is reported as unreachable", || {

@@ -32,7 +32,8 @@ fn names(node: &Node) -> String {
 
 /// Runs `coffer` in a pseudo-terminal and returns its output.
 fn at_a_terminal(node: &Node, args: &str) -> String {
-    let (coffer, socket) = (binaries::coffer(), node.socket());
+    let coffer = binaries::coffer();
+    let socket = node.socket();
     let line = format!("'{}' -H 'unix://{}' {args}", coffer.display(), socket.display());
     Run::of(Command::new("script").args(["-qec", &line, "/dev/null"]), b"").stdout
 }
@@ -89,7 +90,8 @@ fn redials_to_a_dead_manager_are_rate_limited() {
     let listener = TcpListener::bind(nodes[gone].address().unwrap()).unwrap();
     listener.set_nonblocking(true).unwrap();
     nodes[leader].secret("there-is-something-to-send", b"value");
-    let (start, mut calls) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut calls = 0;
     while start.elapsed() < Duration::from_secs(2) || calls <= 5 {
         assert!(start.elapsed() < WAIT_TIMEOUT, "only {calls} connection attempts arrived");
         match listener.accept() {
@@ -179,7 +181,8 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
         let aloud = scope.spawn(|| at_a_terminal(&nodes[first], "secret ls"));
         let refused = timed(&["secret", "create", "refused", "-"], b"value");
         assert!(refused.stderr.contains(NO_LEADER), "{refused:?}");
-        let (lost, read) = (lost.join().unwrap(), read.join().unwrap());
+        let lost = lost.join().unwrap();
+        let read = read.join().unwrap();
         assert_eq!(lost.code, Some(1), "{lost:?}");
         assert!(read.stderr.contains(NO_LEADER), "{read:?}");
         let aloud = aloud.join().unwrap();

@@ -49,14 +49,16 @@ fn joining_manager_catches_up_without_blocking_writes() {
     let before = (0..BEFORE).map(|number| create(&wire, &format!("before-{number}"), b"value"));
     print_latencies("before", before.collect());
     let _fourth = nodes[3].start();
-    let (token, votes) = (token(lead, "manager"), AtomicBool::new(false));
+    let token = token(lead, "manager");
+    let votes = AtomicBool::new(false);
     let (meanwhile, took) = thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let going_on = (0..).take_while(|_| !votes.load(Ordering::Relaxed));
             let times = going_on.map(|number| create(&wire, &format!("small-{number}"), b"value"));
             times.collect::<Vec<_>>()
         });
-        let (over, start) = (StopOnDrop(&votes), Instant::now());
+        let over = StopOnDrop(&votes);
+        let start = Instant::now();
         join(&nodes[3], lead, &token).assert_ok();
         wait_until("the new manager is a voter", || voters(lead) == 4);
         let took = start.elapsed();

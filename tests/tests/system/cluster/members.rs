@@ -119,7 +119,8 @@ fn changes_that_would_lose_quorum_are_rejected() {
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let ids: Vec<_> = nodes.iter().map(id).collect();
     let first = leader(&nodes.each_ref());
-    let (down, other) = ((first + 1) % 3, (first + 2) % 3);
+    let down = (first + 1) % 3;
+    let other = (first + 2) % 3;
     daemons[down].take().unwrap().kill();
     let by: &Node = &nodes[first];
     wait_until("the manager is listed as down", || listed(by, &ids[down]) == "Down Unreachable");

@@ -55,8 +55,10 @@ fn moved_follower_is_reachable_and_counts_toward_quorum() {
     let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let lead = leader(&nodes.each_ref());
-    let (moved, third) = ((lead + 1) % 3, (lead + 2) % 3);
-    let (node, own) = (&nodes[moved], id(&nodes[moved]));
+    let moved = (lead + 1) % 3;
+    let third = (lead + 2) % 3;
+    let node = &nodes[moved];
+    let own = id(&nodes[moved]);
     daemons[moved].take().unwrap().kill();
     nodes[lead].secret("meanwhile", b"value");
     let there = own_address();
@@ -253,7 +255,8 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     let [first, second] = nodes::<2>();
     let daemons = [first.start_cluster(), second.start()];
     // Nothing listens at the advertised address yet, so the new manager receives no entries.
-    let (advertised, token) = (own_address(), token(&first, "manager"));
+    let advertised = own_address();
+    let token = token(&first, "manager");
     let remote = first.address().unwrap();
     let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
     let mut joining = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();

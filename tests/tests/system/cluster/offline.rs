@@ -73,7 +73,8 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[away].take().unwrap().kill();
     let here = [(away + 1) % 3, (away + 2) % 3];
-    let (one, other) = (&nodes[here[0]], &nodes[here[1]]);
+    let one = &nodes[here[0]];
+    let other = &nodes[here[1]];
     let before = applied(one);
     one.coffer(&["cluster", "rotate-keys"]).assert_ok();
     let newer = wait_for_newer_key(&[one, other], 1);
@@ -97,7 +98,8 @@ fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"old").assert_ok();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
-    let (back, here) = (&nodes[away], &nodes[(away + 1) % 3]);
+    let back = &nodes[away];
+    let here = &nodes[(away + 1) % 3];
     let shown =
         |node: &Node| node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout;
     assert_eq!(shown(back), "b2xk\n");

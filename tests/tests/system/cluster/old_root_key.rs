@@ -24,7 +24,8 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
     let managers = [first, second];
     let daemons = form(&managers);
     let [first, second] = &managers;
-    let (old, backup) = (root(first), file(first, "backup"));
+    let old = root(first);
+    let backup = file(first, "backup");
     first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).assert_ok();
     let epoch = KeyFiles::of(first).keyring.newest().epoch;
 

@@ -63,10 +63,12 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
 fn worker_reenrolls_with_its_key_or_a_token() {
     let nodes = faketime::nodes::<2>();
     let [first, worker] = &nodes;
-    let (manager, daemon) = (first.start_cluster(), worker.start());
+    let manager = first.start_cluster();
+    let daemon = worker.start();
     join(worker, first, &token(first, "worker")).assert_ok();
     wait_until("the worker has a session", || is_connected(worker));
-    let (own, before) = (id(worker), certificate_expiry(first));
+    let own = id(worker);
+    let before = certificate_expiry(first);
     daemon.kill();
     wait_until("the worker is down", || listed(first, &own) == "Down");
     manager.stop();

@@ -11,7 +11,8 @@ const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let (by, removed) = (&nodes[0], &nodes[2]);
+    let by = &nodes[0];
+    let removed = &nodes[2];
     let removed_id = id(removed);
     wait_for_write(removed);
     daemons.remove(2).kill();
@@ -49,7 +50,8 @@ fn forced_recovery_is_refused_while_a_leader_exists() {
 fn compromised_root_rotation_demotes_offline_managers() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    let (by, down) = (&nodes[0], id(&nodes[2]));
+    let by = &nodes[0];
+    let down = id(&nodes[2]);
     daemons.remove(2).kill();
     wait_for_write(by);
     by.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();

@@ -98,11 +98,13 @@ fn node_renew_rotates_one_certificate_on_demand() {
     let mut daemons = form(&nodes[..2]);
     let _worker = nodes[2].start();
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
-    let (ids, by) = (nodes.each_ref().map(id), &nodes[1]);
+    let ids = nodes.each_ref().map(id);
+    let by = &nodes[1];
     let issued = || by.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
-        let (count, file) = (issued().lines().count(), identity(node));
+        let count = issued().lines().count();
+        let file = identity(node);
         let output = by.coffer(&["node", "renew", id]).assert_ok();
         assert!(output.ends_with(&format!("Node {id} has a new certificate.\n")), "{output}");
         assert!(issued().lines().count() > count);

@@ -81,7 +81,8 @@ impl<'a> Pair<'a> {
     fn begin_demotion(&self, is_leader_demoted: bool) -> &'a Node {
         let lead = leader(&self.nodes.each_ref());
         let demoted = if is_leader_demoted { lead } else { 1 - lead };
-        let (remaining, id) = (&self.nodes[1 - demoted], id(&self.nodes[demoted]));
+        let remaining = &self.nodes[1 - demoted];
+        let id = id(&self.nodes[demoted]);
         // Watch the event stream, because polling with a command would be too slow.
         let path = remaining.scratch().path("events");
         let mut events = self.nodes[lead].coffer_command(&["events", "--since", "1h"]);
@@ -131,8 +132,10 @@ fn demoting_the_leader_survives_a_restart_of_both() {
 #[test]
 fn sole_manager_can_be_wiped_right_after_its_replacement() {
     let [old, new] = nodes::<2>();
-    let (old_daemon, _new_daemon) = (old.start_cluster(), new.start());
-    let (old_id, new_id) = (id(&old), add_worker(&new, &old));
+    let old_daemon = old.start_cluster();
+    let _new_daemon = new.start();
+    let old_id = id(&old);
+    let new_id = add_worker(&new, &old);
     old.secret("kept", b"value");
     old.coffer(&["node", "promote", &new_id]).succeeded();
     old.coffer(&["node", "demote", &old_id]).succeeded();
@@ -144,7 +147,8 @@ fn sole_manager_can_be_wiped_right_after_its_replacement() {
 #[test]
 fn promoted_dead_worker_does_not_become_a_voter() {
     let [manager, worker] = nodes::<2>();
-    let (_manager, daemon) = (manager.start_cluster(), worker.start());
+    let _manager = manager.start_cluster();
+    let daemon = worker.start();
     let worker_id = add_worker(&worker, &manager);
     daemon.kill();
     request_role(&manager, "promote", &worker_id, "manager");
@@ -161,7 +165,8 @@ fn demotion_right_after_a_manager_dies_is_refused() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let lead = leader(&nodes.each_ref());
-    let (dead, alive) = ((lead + 1) % 3, (lead + 2) % 3);
+    let dead = (lead + 1) % 3;
+    let alive = (lead + 2) % 3;
     let ids = nodes.each_ref().map(id);
     wait_until("all nodes are ready", || {
         ids.iter().all(|id| listed(&nodes[lead], id).starts_with("Ready"))
@@ -178,8 +183,10 @@ fn demotion_right_after_a_manager_dies_is_refused() {
 #[ignore = "slow: run .ci/run"]
 fn a_promotion_waits_for_a_voter_that_is_down() {
     let nodes = nodes::<4>();
-    let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
-    let (by, down) = (&nodes[0], id(&nodes[2]));
+    let mut daemons = form(&nodes[..3]);
+    let _worker = nodes[3].start();
+    let by = &nodes[0];
+    let down = id(&nodes[2]);
     let worker = add_worker(&nodes[3], by);
     daemons.remove(2).kill();
     wait_for_write(by);
@@ -196,8 +203,10 @@ fn a_promotion_waits_for_a_voter_that_is_down() {
 #[ignore = "slow: run .ci/run"]
 fn demoting_the_missing_voter_lets_a_promotion_finish() {
     let nodes = nodes::<4>();
-    let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
-    let (by, down) = (&nodes[0], id(&nodes[2]));
+    let mut daemons = form(&nodes[..3]);
+    let _worker = nodes[3].start();
+    let by = &nodes[0];
+    let down = id(&nodes[2]);
     let worker = add_worker(&nodes[3], by);
     daemons.remove(2).kill();
     wait_for_write(by);
@@ -212,8 +221,10 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
 #[ignore = "slow: run .ci/run"]
 fn consecutive_role_changes_and_a_root_rotation_all_finish() {
     let nodes = nodes::<3>();
-    let (_managers, _worker) = (form(&nodes[..2]), nodes[2].start());
-    let (by, node) = (&nodes[0], &nodes[2]);
+    let _managers = form(&nodes[..2]);
+    let _worker = nodes[2].start();
+    let by = &nodes[0];
+    let node = &nodes[2];
     let node_id = add_worker(node, by);
     for (command, count) in [("promote", 3), ("demote", 2), ("promote", 3), ("demote", 2)] {
         by.coffer(&["node", command, &node_id]).succeeded();
@@ -226,7 +237,8 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
 #[test]
 fn a_worker_with_a_new_address_can_be_promoted() {
     let [manager, worker] = nodes::<2>();
-    let (_manager, daemon) = (manager.start_cluster(), worker.start());
+    let _manager = manager.start_cluster();
+    let daemon = worker.start();
     let worker_id = add_worker(&worker, &manager);
     daemon.stop();
     let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&own_address()));

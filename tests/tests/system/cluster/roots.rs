@@ -28,7 +28,8 @@ fn rotate(node: &Node) -> String {
 /// Writes and reads over existing and new connections until stopped. Returns the failed calls and
 /// the number of successful ones.
 fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
-    let (mut failed, mut done) = (Vec::new(), 0);
+    let mut failed = Vec::new();
+    let mut done = 0;
     for round in 0.. {
         if is_over.load(Ordering::Relaxed) {
             break;
@@ -68,7 +69,8 @@ fn no_call_fails_during_two_root_rotations() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let all = nodes.each_ref();
-    let (first, before) = (root(&nodes[0]), token(&nodes[0], "manager"));
+    let first = root(&nodes[0]);
+    let before = token(&nodes[0], "manager");
     let (failed, done) = while_working(&all, || {
         let output = rotate(&nodes[1]);
         for part in ["desired root digest: sha256:", "rotated TLS certificates: 3/3 nodes"] {
@@ -87,10 +89,8 @@ fn no_call_fails_during_two_root_rotations() {
     let after = token(&nodes[0], "manager");
     let halves =
         |token: &str| token.rsplit_once('-').map(|(root, own)| (root.to_owned(), own.to_owned()));
-    let (old, new) = (
-        halves(&before).expect("the token contains a hyphen"),
-        halves(&after).expect("the token contains a hyphen"),
-    );
+    let old = halves(&before).expect("the token contains a hyphen");
+    let new = halves(&after).expect("the token contains a hyphen");
     assert!(old.0 != new.0 && old.1 != new.1, "{before} {after}");
 }
 
@@ -101,7 +101,8 @@ fn no_call_fails_during_two_root_rotations() {
 fn root_rotation_can_be_aborted_and_retried() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    let (first, before) = (root(&nodes[0]), token(&nodes[0], "worker"));
+    let first = root(&nodes[0]);
+    let before = token(&nodes[0], "worker");
     let nothing = nodes[0].coffer(&["cluster", "ca", "--abort"]);
     assert!(nothing.stderr.contains("no root CA rotation is in progress"), "{nothing:?}");
     nodes[0].coffer(&["cluster", "ca", "--rotate", "-d"]).assert_ok();
@@ -155,7 +156,8 @@ fn root_rotation_survives_killed_leaders() {
 #[ignore = "slow: run .ci/run"]
 fn certificate_lost_in_a_crash_is_reissued() {
     let [manager, worker, late] = nodes::<3>();
-    let (daemon, working) = (manager.start_cluster(), worker.start());
+    let daemon = manager.start_cluster();
+    let working = worker.start();
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.
     working.kill();

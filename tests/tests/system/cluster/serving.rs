@@ -10,14 +10,16 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     let mut expected = String::new();
     for round in 0..10 {
-        let (writer, reader) = (&nodes[round % 3], &nodes[(round + 1) % 3]);
+        let writer = &nodes[round % 3];
+        let reader = &nodes[(round + 1) % 3];
         let id = writer.secret(&format!("s{round}"), b"value");
         expected.push_str(&format!("s{round}\n"));
         assert_eq!(names(reader), expected);
         assert_eq!(reader.coffer(&["secret", "inspect", "--format", "{{.ID}}", &id]).word(), id);
     }
     for round in 0..6 {
-        let (writer, reader) = (&nodes[(round + 2) % 3], &nodes[round % 3]);
+        let writer = &nodes[(round + 2) % 3];
+        let reader = &nodes[round % 3];
         let value = format!("next-{round}");
         writer.coffer_reading(&["secret", "rotate", "s0", "-"], value.as_bytes()).assert_ok();
         let versions = reader.coffer(&["secret", "versions", "s0", "--format", "{{.Version}}"]);

@@ -27,7 +27,8 @@ fn lines(by: &Node, text: &str) -> usize {
 fn worker_task_reads_its_secret_and_follows_rotations() {
     let nodes = nodes::<2>();
     let [first, worker] = &nodes;
-    let (manager, daemon) = (first.start_cluster(), worker.start());
+    let manager = first.start_cluster();
+    let daemon = worker.start();
     join_as_worker(worker, first);
     first.secret("pw", b"one");
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
@@ -67,12 +68,14 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
 /// Changes the role of a node that runs a task, and checks that the task keeps running.
 fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
     let [first, second] = nodes::<2>();
-    let (_manager, daemon) = (first.start_cluster(), second.start());
+    let _manager = first.start_cluster();
+    let daemon = second.start();
     join(&second, &first, &token(&first, joins_as)).assert_ok();
     let own = id(&second);
     first.secret("pw", b"one");
     let marker = format!("reader-of-{}", second.scratch().name());
-    let (there, script) = (format!("node.id=={own}"), format!("{READER} # {marker}"));
+    let there = format!("node.id=={own}");
+    let script = format!("{READER} # {marker}");
     let create = ["service", "create", "--name", "web", "--constraint", &there, "--secret", "pw"];
     first.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     first.logs_with("web", "reads one");
@@ -139,7 +142,8 @@ fn any_manager_serves_logs_from_all_nodes() {
 fn worker_reopens_its_output_connection_within_a_session() {
     needs::root();
     let [first, worker] = nodes::<2>();
-    let (manager, daemon) = (first.start_cluster(), worker.start());
+    let manager = first.start_cluster();
+    let daemon = worker.start();
     join_as_worker(&worker, &first);
     first.secret("pw", b"one");
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
@@ -194,7 +198,8 @@ fn follower_rejects_a_log_listener() {
 fn template_is_rendered_on_the_tasks_node() {
     let nodes = nodes::<2>();
     let [first, worker] = &nodes;
-    let (manager, daemon) = (first.start_cluster(), worker.start());
+    let manager = first.start_cluster();
+    let daemon = worker.start();
     let own = join_as_worker(worker, first);
     first.secret("pw", b"one");
     let create = ["config", "create", "--template-driver", "golang", "app", "-"];

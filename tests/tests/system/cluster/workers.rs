@@ -26,7 +26,8 @@ fn join_as_worker(worker: &Node, first: &Node) -> String {
 fn worker_joins_restarts_and_leaves() {
     let nodes = nodes::<2>();
     let [first, worker] = &nodes;
-    let (_manager, daemon) = (first.start_cluster(), worker.start());
+    let _manager = first.start_cluster();
+    let daemon = worker.start();
     let own = join_as_worker(worker, first);
     for args in [&["node", "ls"][..], &["secret", "ls"], &["swarm", "join-token", "worker"]] {
         let run = worker.coffer(args);
@@ -77,7 +78,8 @@ fn a_workers_session_outlives_the_leader() {
 fn promoted_worker_becomes_a_voter() {
     let nodes = nodes::<2>();
     let [first, worker] = &nodes;
-    let (_manager, daemon) = (first.start_cluster(), worker.start());
+    let _manager = first.start_cluster();
+    let daemon = worker.start();
     let own = join_as_worker(worker, first);
     first.secret("kept", b"value");
     let output = first.coffer(&["node", "promote", &own]).word();

@@ -82,7 +82,8 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     leader.coffer_reading(&["config", "create", "etc/site", "-"], b"contents").succeeded();
     let ann = Person::new("ann").invited(follower, "");
     as_root(leader, "access grant ann developer prod/shop/* --yes");
-    let (root, tenant) = (Console::start(follower), Console::run(ann.coffer_command("console")));
+    let root = Console::start(follower);
+    let tenant = Console::run(ann.coffer_command("console"));
     for (path, all, own) in [
         ("secrets", "bank/ prod/ session token", "prod/"),
         ("secrets?folder=prod/", "prod/bank/ prod/shop/ prod/%C3%84rger", "prod/shop/"),

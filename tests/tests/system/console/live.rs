@@ -40,7 +40,8 @@ fn overview_updates_within_rights_without_polling() {
     let [node, worker] = serving_nodes();
     let _daemons = (node.start_cluster(), worker.start());
     let ann = Person::new("ann").invited(&node, "--role reader --names shop-*");
-    let (root, tenant) = (Console::start(&node), Console::run(ann.coffer_command("console")));
+    let root = Console::start(&node);
+    let tenant = Console::run(ann.coffer_command("console"));
     let mut overview = open(&root, "live-overview", LIVE);
     assert!(overview.received.contains("The cluster is healthy"), "{}", overview.received);
     let mut list = open(&tenant, "live?kind=secret&after=0", ">ann<");
@@ -100,7 +101,8 @@ fn console_follows_logout_login_and_expiry() {
 #[test]
 fn console_reports_and_survives_a_frozen_or_killed_manager() {
     let node = Node::for_test();
-    let (daemon, console) = (node.start_cluster(), Console::start(&node));
+    let daemon = node.start_cluster();
+    let console = Console::start(&node);
     assert_eq!(console.get("overview").status, 200);
     daemon.kill();
     let daemon = node.start();
@@ -125,7 +127,8 @@ fn lost_managers_appear_and_the_console_fails_over() {
     let nodes = serving_nodes::<3>();
     let mut daemons = cluster::form(&nodes);
     let ann = Person::new("ann").invited(&nodes[0], "--role auditor --names *");
-    let (local, remote) = (Console::start(&nodes[2]), Console::run(ann.coffer_command("console")));
+    let local = Console::start(&nodes[2]);
+    let remote = Console::run(ann.coffer_command("console"));
     let mut tab = open(&remote, "live", CONNECTED);
     let mut overview = open(&local, "live-overview", LIVE);
 

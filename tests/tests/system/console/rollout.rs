@@ -45,7 +45,8 @@ fn rotate(node: &Node, value: &str) {
 #[ignore = "slow: run .ci/run"]
 fn panel_follows_canaries_pins_and_lost_nodes() {
     let [node, worker] = cluster::nodes();
-    let (_daemon, far) = (node.start_cluster(), worker.start());
+    let _daemon = node.start_cluster();
+    let far = worker.start();
     node.secret("shop-db", b"one");
     let console = Console::start(&node);
     wait_shown(&console, PAGE, &["No task holds it"]);

@@ -87,8 +87,8 @@ fn console_refuses_forms_from_other_origins() {
         node.secret("db", b"hunter2");
         let post = |origins: &[&str]| {
             let origins: String = origins.iter().map(|one| format!("Origin: {one}\r\n")).collect();
-            let (line, form) =
-                (format!("POST {}reveal", console.base), "kind=secret&name=db&version=1");
+            let line = format!("POST {}reveal", console.base);
+            let form = "kind=secret&name=db&version=1";
             console.send(&line, &(console.headers() + &origins), form)
         };
         let own = format!("http://{}", console.addr);
@@ -192,7 +192,8 @@ fn console_explains_why_it_cannot_start() {
 fn console_opens_a_browser_and_protects_its_memory() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let (browser, opened) = (node.scratch().path("browser"), node.scratch().path("opened"));
+    let browser = node.scratch().path("browser");
+    let opened = node.scratch().path("opened");
     fs::write(&browser, format!("#!/bin/sh\necho $1 >>{}\n", opened.display())).unwrap();
     fs::write(&opened, "").unwrap();
     for (path, mode) in

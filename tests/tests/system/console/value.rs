@@ -92,7 +92,8 @@ fn actions_work_through_a_follower() {
     let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&nodes.each_ref());
-    let (leader, console) = (&nodes[at], Console::start(&nodes[1 - at]));
+    let leader = &nodes[at];
+    let console = Console::start(&nodes[1 - at]);
     double_click(&console, "new?kind=secret", "new", &[("name", "db"), ("value", "one")]);
     double_click(&console, "rotate?kind=secret&name=db", "rotate", &[("value", "two")]);
     assert_eq!(run(leader, "secret read db"), "two");
@@ -112,7 +113,8 @@ fn refused_forms_keep_fields_and_omit_the_value() {
     let form = "rotate?kind=secret&name=shop/db";
     let old = console.get(form);
     assert_eq!(submit(&console, &old, "rotate", &[("field", "a"), ("value", "hush")]).status, 303);
-    let (fresh, new) = (console.get(form), console.get("new?kind=secret"));
+    let fresh = console.get(form);
+    let new = console.get("new?kind=secret");
     let refusals: [(_, _, &Fields, _, _); 7] = [
         (&old, "rotate", &[("field", "b")], 409, "changed after you opened"),
         (&fresh, "rotate", &[], 400, "Name the field"),

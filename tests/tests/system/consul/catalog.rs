@@ -10,7 +10,8 @@ use crate::access::people::{as_root, words};
 #[ignore = "slow: run .ci/run"]
 fn tasks_are_listed_until_they_have_drained() {
     let [manager, worker] = cluster::nodes();
-    let (daemon, _worker) = (manager.start_cluster(), worker.start());
+    let daemon = manager.start_cluster();
+    let _worker = worker.start();
     let node = cluster::add_worker(&worker, &manager);
     let admin = consul_api::enable(&manager);
     let create = "service create -d --constraint node.role==worker --name";
@@ -24,7 +25,8 @@ fn tasks_are_listed_until_they_have_drained() {
     let entry = wait_for("the task passes", || {
         admin.get("health/service/web?passing&tag=blue").expect(200).get(0).cloned()
     });
-    let (service, tags) = (&entry["Service"], ["blue", "consul.drain=20s", "consul.port=8080"]);
+    let service = &entry["Service"];
+    let tags = ["blue", "consul.drain=20s", "consul.port=8080"];
     let (ip, _) = worker.address().unwrap().split_once(':').unwrap();
     assert_eq!((&service["Address"], &service["Port"]), (&json!(ip), &json!(8080)));
     assert_eq!(admin.get("catalog/services").expect(200), json!({"web": tags}));

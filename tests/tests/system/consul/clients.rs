@@ -19,7 +19,8 @@ struct Shell<'a> {
 
 impl Shell<'_> {
     fn command(&self, script: &str) -> Command {
-        let (mut shell, home) = (Command::new("sh"), self.node.scratch().folder());
+        let mut shell = Command::new("sh");
+        let home = self.node.scratch().folder();
         let scripts = binaries::source_tree().join("tests/tests/system/consul/clients");
         shell.args(["-exc", script]).current_dir(home).env_clear();
         shell.env("HOME", home).env("PATH", &self.path).env("SCRIPTS", scripts);
@@ -39,7 +40,8 @@ impl Shell<'_> {
     fn spawn(&self, line: &str) -> Background {
         let log =
             fs::File::options().create(true).append(true).open(self.node.scratch().path("log"));
-        let (log, mut command) = (log.unwrap(), self.command(&format!("exec {line}")));
+        let log = log.unwrap();
+        let mut command = self.command(&format!("exec {line}"));
         Background(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
     }
 

@@ -134,12 +134,14 @@ fn responses_match_those_of_a_real_consul() {
     let [node] = cluster::nodes();
     let (_process, client) = start_consul();
     let _daemon = node.start_cluster();
-    let (mut consul, mut coffer) = (Server::new(client), Server::new(consul_api::enable(&node)));
+    let mut consul = Server::new(client);
+    let mut coffer = Server::new(consul_api::enable(&node));
     let too_large = format!("PUT kv/large {}", "x".repeat(524_289));
     let lines = REQUESTS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let mut differences = Vec::new();
     for line in lines.chain([too_large.as_str()]) {
-        let (expected, found) = (consul.run(line), coffer.run(line));
+        let expected = consul.run(line);
+        let found = coffer.run(line);
         if expected != found {
             differences.push(format!("{line:.100}\n  Consul: {expected}\n  Coffer: {found}"));
         }

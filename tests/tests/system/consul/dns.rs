@@ -76,7 +76,8 @@ fn dns_serves_only_its_zone_within_limits() {
     let [node] = cluster::nodes();
     let path = programs::install(node.scratch(), &["dig", "haproxy"]);
     let _daemon = node.start_cluster();
-    let (client, dig) = (consul_api::enable(&node), Dig::at(&node, &path));
+    let client = consul_api::enable(&node);
+    let dig = Dig::at(&node, &path);
     assert!(TcpStream::connect(dig.server).is_err(), "DNS must be off by default");
     coffer(&node, "cluster update --dns-addr 8600");
     register(&client, "Web", 81, json!({ "Tags": ["V1.2"] }));
@@ -93,7 +94,8 @@ fn dns_serves_only_its_zone_within_limits() {
 }
 
 fn check_records(dig: &Dig<'_>) {
-    let (four, six) = ("7f000001.addr.dc1.consul.", "20010db8000000000000000000000001");
+    let four = "7f000001.addr.dc1.consul.";
+    let six = "20010db8000000000000000000000001";
     let address = format!("{four} 0 IN A 127.0.0.1");
     let [first, second] = [81, 82].map(|port| format!("0 IN SRV 1 1 {port} {four}"));
     dig.expect(

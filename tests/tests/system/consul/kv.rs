@@ -26,7 +26,8 @@ fn entry(client: &Client, key: &str) -> Value {
 
 /// Starts a query that waits for the next change to the result of `path`, which has a query string.
 fn watch(client: &Client, path: &str) -> (u64, Connection) {
-    let (index, mut connection) = (client.get(path).index(), client.connect().unwrap());
+    let index = client.get(path).index();
+    let mut connection = client.connect().unwrap();
     connection.start("GET", &format!("{path}&index={index}"), b"");
     (index, connection)
 }

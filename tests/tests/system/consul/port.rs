@@ -72,8 +72,10 @@ fn consul_port_follows_its_setting() {
 fn consul_port_needs_token_and_rejects_unsupported_features() {
     let [node] = cluster::nodes();
     let daemon = node.start_cluster();
-    let (admin, anonymous) = (consul_api::enable(&node), client(&node));
-    let (token, own) = (admin.token().unwrap(), node.address().unwrap());
+    let admin = consul_api::enable(&node);
+    let anonymous = client(&node);
+    let token = admin.token().unwrap();
+    let own = node.address().unwrap();
     for path in ["status/leader", "kv/a", "sys/health", "kv/a?token=wrong"] {
         anonymous.get(path).failed(403, "ACL not found");
     }
@@ -108,9 +110,11 @@ fn blocking_queries_outlive_the_leader_but_not_their_rights() {
     let mut daemons = cluster::form(&nodes);
     let admin = consul_api::enable(&nodes[0]);
     let leader = cluster::leader(&nodes.each_ref());
-    let (follower, other) = (&nodes[(leader + 1) % 3], (leader + 2) % 3);
+    let follower = &nodes[(leader + 1) % 3];
+    let other = (leader + 2) % 3;
     let admin_on = |node| client(node).with_token(admin.token().unwrap());
-    let (mut lasting, mut demoted) = (watch(&admin_on(follower)), watch(&admin_on(&nodes[leader])));
+    let mut lasting = watch(&admin_on(follower));
+    let mut demoted = watch(&admin_on(&nodes[leader]));
     for (name, change) in [
         ("ann", "access revoke ann reader consul/*"),
         ("bob", "access suspend bob"),
@@ -137,7 +141,8 @@ fn blocking_queries_are_bounded_and_leave_room_for_writes() {
     raise_descriptor_limit(8_192);
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
-    let (token, index) = (admin.token().unwrap(), admin.get("kv/a").index());
+    let token = admin.token().unwrap();
+    let index = admin.get("kv/a").index();
     let mut neighbor = watch(&with_role(&node, "neighbor", "reader", "consul/*"));
     let abandoned = watch_on_socket(&node, token, index);
     abandoned.shutdown(Shutdown::Write).unwrap();

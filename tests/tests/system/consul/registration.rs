@@ -101,7 +101,8 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
 #[ignore = "slow: run .ci/run"]
 fn restore_keeps_instances_and_resumes_their_checks() {
     let [old, new] = cluster::nodes();
-    let (daemon, _empty) = (old.start_cluster(), new.start());
+    let daemon = old.start_cluster();
+    let _empty = new.start();
     consul_api::enable(&old);
     let app = with_role(&old, "app", "registrar", "*");
     for (name, ttl) in [("web", "1h"), ("brief", "3s")] {
@@ -109,7 +110,8 @@ fn restore_keeps_instances_and_resumes_their_checks() {
         succeeded(&register(&app, &json!({ "Name": name, "Port": 80, "Check": check })));
     }
     let before = app.get("health/service/web?passing");
-    let (backup, key) = (save(&old, "backup"), new.scratch().file("key", IDENTITY.as_bytes()));
+    let backup = save(&old, "backup");
+    let key = new.scratch().file("key", IDENTITY.as_bytes());
     daemon.stop();
     as_root(&new, &format!("backup restore -i {} {}", key.display(), backup.display()));
     let admin = consul_api::enable(&new);
@@ -168,7 +170,8 @@ fn probes_reach_only_the_callers_own_address() {
     let daemon = node.start_cluster();
     as_root(&node, "cluster update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
     let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));
-    let (own, other) = (hosts.outside(), hosts.address(0));
+    let own = hosts.outside();
+    let other = hosts.address(0);
     let probe = |name: &str, kind: &str, target: String, status: &str| {
         let check = json!({ kind: target, "Interval": "1s", "Timeout": "1s", "Status": status });
         register(&app, &json!({ "Name": name, "Address": other, "Check": check }))

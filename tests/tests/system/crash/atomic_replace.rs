@@ -21,14 +21,16 @@ fn try_all<T: PartialEq + std::fmt::Debug>(
     put: impl Fn(&FaultyDisk, &T),
     read: impl Fn(&Image) -> T,
 ) {
-    let (mut rng, mut states) = (SeededRng::new(SeededRng::seed()), 0);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut states = 0;
     let disk = FaultyDisk::default();
     put(&disk, &old);
     disk.mark(0);
     put(&disk, &new);
     disk.mark(1);
     let mut outage = Outage::of(&disk);
-    let (mut is_old, mut is_new) = (false, false);
+    let mut is_old = false;
+    let mut is_new = false;
     while let Some(operation) = outage.step() {
         is_old |= matches!(operation, Operation::Mark(0));
         is_new |= matches!(operation, Operation::Mark(1));

@@ -86,8 +86,11 @@ const END_OF_SECOND: usize = 5 * BLOCK;
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn flipped_byte_is_reported_with_file_and_block() {
-    let (history, started, mut tried) = (two_segments(150), Instant::now(), 0);
-    let (image, mut rng) = (history.disk.image(), SeededRng::new(SeededRng::seed()));
+    let history = two_segments(150);
+    let started = Instant::now();
+    let mut tried = 0;
+    let image = history.disk.image();
+    let mut rng = SeededRng::new(SeededRng::seed());
     for (number, end) in [(1, END_OF_FIRST), (2, END_OF_SECOND)] {
         let file = segment(number);
         let length = image.get(&file).unwrap().len();
@@ -213,7 +216,8 @@ fn swapped_batches_are_reported_at_the_earlier_offset() {
 fn old_batch_replayed_after_the_end_is_ignored() {
     let history = two_segments(WIDE);
     let image = history.disk.image();
-    let (file, from_other) = (segment(2), image.get(&segment(1)).unwrap().to_vec());
+    let file = segment(2);
+    let from_other = image.get(&segment(1)).unwrap().to_vec();
     for source in 1..5 {
         let own = altered(&image, &file, |bytes| {
             bytes.copy_within(source * BLOCK..(source + 1) * BLOCK, END_OF_SECOND + BLOCK);
@@ -235,7 +239,8 @@ fn old_batch_replayed_after_the_end_is_ignored() {
 #[test]
 fn bad_length_in_unsealed_batch_drops_only_that_batch() {
     let history = two_segments(WIDE);
-    let (image, file) = (history.disk.image(), segment(2));
+    let image = history.disk.image();
+    let file = segment(2);
     let last = END_OF_SECOND - BLOCK;
     for length in [0_u32, (1 << 31) - 1, u32::MAX] {
         let cut = altered(&image, &file, |bytes| {

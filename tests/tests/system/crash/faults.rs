@@ -128,7 +128,8 @@ fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, place: &str) -> Outcome 
 
 #[test]
 fn acknowledged_writes_survive_any_failing_disk_call() {
-    let (mut rng, started) = (SeededRng::new(SeededRng::seed()), Instant::now());
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let started = Instant::now();
     let mut states = vec![LogContents::default()];
     for records in submissions() {
         states.push(states[states.len() - 1].after(&records));

@@ -48,7 +48,8 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
         lost: Box::new(move |files, took| sender.send((files, took)).unwrap_or_default()),
     });
     let consensus = consensus.await.unwrap();
-    let (id, addr) = (NodeId::from_entropy([2; 17]), "127.0.0.1:1".to_owned());
+    let id = NodeId::from_entropy([2; 17]);
+    let addr = "127.0.0.1:1".to_owned();
     consensus.bootstrap(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
     consensus.lead().await.unwrap();
     (Arc::new(consensus), lost)

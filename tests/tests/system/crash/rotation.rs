@@ -184,7 +184,9 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
 
     let mut outage = Outage::of(&disk);
     let mut rotated = [false; 2];
-    let (mut is_rotating, mut states, mut unfinished) = (false, 0, 0);
+    let mut is_rotating = false;
+    let mut states = 0;
+    let mut unfinished = 0;
     while let Some(operation) = outage.step() {
         match operation {
             Operation::Mark(0) => is_rotating = true,

@@ -96,7 +96,8 @@ fn survives(
 /// calls `here` with the range of states that the log may recover to.
 fn walk(history: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
     let mut outage = Outage::of(&history.disk);
-    let (mut handed, mut acked) = (0, 0);
+    let mut handed = 0;
+    let mut acked = 0;
     while let Some(operation) = outage.step() {
         if let Operation::Mark(mark) = operation {
             handed = submitted(mark).unwrap_or(handed);
@@ -143,7 +144,8 @@ fn second_outage(
     disk.mark(1);
     drop(log);
     let mut outage = Outage::of(disk);
-    let (mut is_open, mut is_acked) = (false, false);
+    let mut is_open = false;
+    let mut is_acked = false;
     while let Some(operation) = outage.step() {
         is_open |= matches!(operation, Operation::Mark(0));
         is_acked |= matches!(operation, Operation::Mark(1));

@@ -73,7 +73,8 @@ fn missing_file_prevents_startup() {
         ("audit.mark", "reading audit.mark failed"),
         ("audit/0000000000000003.seg", "log/0000000000000003.seg is missing"),
     ] {
-        let (path, aside) = (cluster(&node).join(name), node.scratch().path("aside"));
+        let path = cluster(&node).join(name);
+        let aside = node.scratch().path("aside");
         fs::rename(&path, &aside).unwrap();
         let ended = Daemon::try_start(&node, node.cofferd()).err().expect("a file is missing");
         assert_eq!(ended.status.code(), Some(1), "{name}: {}", ended.log);

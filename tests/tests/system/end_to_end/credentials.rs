@@ -37,7 +37,8 @@ fn credentials(node: &Node) -> PathBuf {
 /// Requests a credential, as systemd does when it starts a unit.
 pub(crate) fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
     let own = format!("{}/unit/{unit}/{id}", random_name());
-    let (kind, flags) = (SocketType::STREAM, SocketFlags::CLOEXEC);
+    let kind = SocketType::STREAM;
+    let flags = SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::UNIX, kind, flags, None).unwrap();
     bind(&socket, &SocketAddrUnix::new_abstract_name(own.as_bytes()).unwrap()).unwrap();
     connect(&socket, &SocketAddrUnix::new(credentials(node)).unwrap()).unwrap();
@@ -183,7 +184,8 @@ fn idle_units_do_not_block_others() {
 /// Returns whether a process holds the server side of a connection to this socket.
 fn has_connection(pid: u32, socket: &Path) -> bool {
     let table = fs::read("/proc/net/unix").unwrap();
-    let (table, socket) = (String::from_utf8_lossy(&table), socket.to_str().unwrap());
+    let table = String::from_utf8_lossy(&table);
+    let socket = socket.to_str().unwrap();
     let accepted = table.lines().filter(|line| line.ends_with(socket)).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         // State 03 means connected. A connection that has not been accepted yet has a different

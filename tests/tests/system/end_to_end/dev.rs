@@ -39,7 +39,8 @@ fn dev_works_for_an_unprivileged_user() {
 fn run_until_link(dev: &mut Command) -> String {
     dev.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = dev.spawn().unwrap();
-    let (mut reader, mut output) = (BufReader::new(child.stdout.take().unwrap()), String::new());
+    let mut reader = BufReader::new(child.stdout.take().unwrap());
+    let mut output = String::new();
     while !output.contains("http://127.0.0.1:") && reader.read_line(&mut output).unwrap() > 0 {}
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     reader.read_to_string(&mut output).unwrap();

@@ -32,7 +32,8 @@ impl Plugin {
     }
 
     fn answer_one(&self, mut reader: BufReader<UnixStream>) {
-        let (mut first, mut length) = (String::new(), 0);
+        let mut first = String::new();
+        let mut length = 0;
         reader.read_line(&mut first).unwrap();
         loop {
             let mut line = String::new();

@@ -104,7 +104,8 @@ fn fill_placeholders(text: &str, screen: &str) -> String {
 impl GuideRunner {
     /// Creates the hosts.
     fn new(name: String, count: usize, needs: &[&str], engine: Option<&Engine>) -> Self {
-        let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count));
+        let scratch = Scratch::new();
+        let hosts = Hosts::for_test(count);
         needs::programs(&["curl", "openssl", "python3", "ssh-keygen"]);
         programs::install(&scratch, needs);
         let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);

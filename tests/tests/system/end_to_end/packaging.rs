@@ -20,7 +20,8 @@ fn make(target: &str, root: &Path) -> String {
 
 /// Returns the relative paths of all files under a directory.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
-    let (mut files, mut open) = (BTreeSet::new(), vec![root.to_owned()]);
+    let mut files = BTreeSet::new();
+    let mut open = vec![root.to_owned()];
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
@@ -70,7 +71,8 @@ fn uninstall_keeps_settings_and_state() {
     let scratch = Scratch::new();
     let root = scratch.folder();
     make("install", root);
-    let (settings, state) = (root.join("etc/default/coffer"), root.join("var/lib/coffer"));
+    let settings = root.join("etc/default/coffer");
+    let state = root.join("var/lib/coffer");
     fs::write(&settings, "COFFERD_LOG_LEVEL=debug\n").unwrap();
     fs::create_dir_all(&state).unwrap();
     make("install", root);
@@ -175,7 +177,8 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     needs::root();
     needs::programs(&["dpkg-deb", "deb-systemd-helper", "make"]);
     let scratch = Scratch::new();
-    let (root, package) = (host(&scratch), package(&scratch));
+    let root = host(&scratch);
+    let package = package(&scratch);
     let files = Run::of(Command::new("dpkg-deb").args(["--contents", &package]), b"").assert_ok();
     assert!(files.contains("usr/share/doc/coffer/changelog.gz"), "{files}");
     let install = || dpkg(&scratch, &["--install", &package], &[]).1;
@@ -185,7 +188,8 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     assert!(root.join("etc/systemd/system/multi-user.target.wants/coffer.service").is_symlink());
     assert_eq!(install(), ["reload"], "an upgrade should keep tasks running");
 
-    let (state, settings) = (root.join("var/lib/coffer"), root.join("etc/default/coffer"));
+    let state = root.join("var/lib/coffer");
+    let settings = root.join("etc/default/coffer");
     fs::create_dir_all(&state).unwrap();
     assert_eq!(dpkg(&scratch, &["--remove", "coffer"], &[]).1, ["stop"]);
     assert!(settings.exists() && !root.join("usr/bin/cofferd").exists());

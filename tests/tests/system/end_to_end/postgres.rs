@@ -53,7 +53,8 @@ fn rollback_during_a_canary_restores_the_working_password() {
     needs::root();
     let node = Node::for_test();
     let root = debian_image("postgresql", &["postgresql", "dash"]);
-    let (root, address) = (root.to_str().unwrap(), own_address());
+    let root = root.to_str().unwrap();
+    let address = own_address();
     let mut server = clean(Path::new("unshare"));
     server.args(["--mount", "--ipc", "--pid", "--fork", "sh", "-ec", SERVER, "sh", root, &address]);
     let _server = Server(server.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());

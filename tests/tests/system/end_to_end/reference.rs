@@ -37,7 +37,8 @@ fn subcommands(help: &str) -> impl Iterator<Item = &str> {
 }
 
 fn without_global_options(help: &str) -> String {
-    let (mut lines, mut is_global) = (Vec::new(), false);
+    let mut lines = Vec::new();
+    let mut is_global = false;
     for line in help.lines() {
         let is_continuation = line.starts_with("        ") || line.is_empty();
         if !is_continuation {
@@ -56,7 +57,8 @@ fn command_reference_matches_the_help() {
     let mut sections = vec![INTRODUCTION.to_owned()];
     add_sections(&["coffer"], &mut sections);
     add_sections(&["cofferd"], &mut sections);
-    let (page, path) = (sections.join("\n"), binaries::source_tree().join(PAGE));
+    let page = sections.join("\n");
+    let path = binaries::source_tree().join(PAGE);
     for expected in ["### coffer cluster ca log\n", "cofferd supervisor"] {
         assert!(page.contains(expected), "the help does not mention {expected}");
     }

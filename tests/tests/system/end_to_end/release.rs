@@ -12,7 +12,8 @@ fn release_files_are_complete_signed_and_installable() {
     needs::root();
     needs::programs(&["dpkg-deb", "make", "python3", "ssh-keygen"]);
     let tools = packages::debian_program("rpm-tools", &["rpm", "busybox-static"]);
-    let (scratch, mut bash) = (Scratch::new(), clean(Path::new("bash")));
+    let scratch = Scratch::new();
+    let mut bash = clean(Path::new("bash"));
     bash.arg(source_tree().join("tests/tests/system/end_to_end/release/check"));
     let run = Run::of(bash.arg(source_tree()).arg(tools).current_dir(scratch.folder()), b"");
     assert_eq!(run.code, Some(0), "{}{}", run.stdout, run.stderr);

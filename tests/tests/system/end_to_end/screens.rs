@@ -15,8 +15,10 @@ fn piped(node: &Node, args: &str) -> Run {
 }
 
 fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
-    let (coffer, socket) = (binaries::coffer(), node.socket());
-    let (coffer, socket) = (coffer.display(), socket.display());
+    let coffer = binaries::coffer();
+    let socket = node.socket();
+    let coffer = coffer.display();
+    let socket = socket.display();
     let line = format!("stty cols 80 rows 24; {variables} '{coffer}' -H 'unix://{socket}' {args}");
     needs::programs(&["script"]);
     let mut script = clean(Path::new("script"));
@@ -105,7 +107,8 @@ fn read_only_commands_support_json_output() {
     add_service(&node);
     let stack = node.scratch().file("stack.yml", b"services: {web: {image: nginx}}");
     let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
-    let (key, backup) = (key.display(), backup.display());
+    let key = key.display();
+    let backup = backup.display();
     let generated = piped(&node, &format!("backup keygen {key}"));
     let mut words = generated.stdout.split_whitespace().chain(generated.stderr.split_whitespace());
     let recipient = words.find(|word| word.starts_with("age1")).unwrap();

@@ -299,7 +299,8 @@ fn run_forwards_output_and_exit_code() {
     node.secret("pw", b"value");
     let read = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
     let run = node.coffer(&["run", "--secret", "pw", "--", "sh", "-c", read]);
-    let (lines, last) = (run.stdout.lines().count(), run.stdout.lines().last());
+    let lines = run.stdout.lines().count();
+    let last = run.stdout.lines().last();
     assert_eq!((run.code, lines, last), (Some(3), 2_001, Some("2000")), "{}", run.stderr);
     assert!(run.stdout.starts_with("value\n1\n"));
     assert_eq!(run.stderr, "aside\n");

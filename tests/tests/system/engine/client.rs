@@ -43,7 +43,8 @@ fn masked(text: &str) -> String {
                 .join("."),
         }
     };
-    let (mut masked_text, mut word) = (String::new(), String::new());
+    let mut masked_text = String::new();
+    let mut word = String::new();
     for letter in text.chars().chain(['\n']) {
         if is_part(letter) {
             word.push(letter);
@@ -85,11 +86,13 @@ impl Comparison<'_> {
                 DEFAULTS.iter().fold(run.stdout.clone(), |text, one| text.replace(one, ""));
         }
         if own != swarm {
-            let (own, swarm) = (format!("{own:?}"), format!("{swarm:?}"));
+            let own = format!("{own:?}");
+            let swarm = format!("{swarm:?}");
             let alike = own.bytes().zip(swarm.bytes()).take_while(|(one, other)| one == other);
             let begin = alike.count().saturating_sub(80);
             let part = |text: &str| text.chars().skip(begin).take(500).collect::<String>();
-            let (own, swarm) = (part(&own), part(&swarm));
+            let own = part(&own);
+            let swarm = part(&swarm);
             differences.push(format!("docker {command}\n  coffer: {own}\n  swarm:  {swarm}"));
         }
     }
@@ -408,7 +411,8 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     let run = |line: &str| client_of(&node, line);
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>());
     for flag in ["--max-snapshots 2", "--default-addr-pool 2.0.0.0/16", "--task-history-limit -1"] {
-        let (line, name) = (format!("swarm init {flag}"), flag.split(' ').next().unwrap());
+        let line = format!("swarm init {flag}");
+        let name = flag.split(' ').next().unwrap();
         for refused in [run(&line), coffer(&line)] {
             assert!(refused.code != Some(0) && refused.stderr.contains(name), "{refused:?}");
         }
@@ -438,7 +442,8 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     if second.stderr.contains("update out of sequence") {
         second = run("swarm ca --rotate");
     }
-    let (progress, root) = (second.assert_ok(), run("swarm ca").assert_ok());
+    let progress = second.assert_ok();
+    let root = run("swarm ca").assert_ok();
     assert!(root != first && progress.ends_with(&root), "{progress}");
     let counted = run("info --format {{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}");
     assert_eq!(counted.stdout, "2\n");

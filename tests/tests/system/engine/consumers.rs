@@ -126,7 +126,8 @@ fn audit_names_a_container_that_is_still_restarting() {
     let node = node_beside(&engine);
     let _daemon = node.start_cluster();
     create_volume(&node);
-    let (wrapper, runc) = (node.scratch().file("runc", SLOW_RUNC.as_bytes()), engine.socket());
+    let wrapper = node.scratch().file("runc", SLOW_RUNC.as_bytes());
+    let runc = engine.socket();
     let runc = runc.with_file_name("bin/runc");
     engine.inside(&format!("install {} {}", wrapper.display(), runc.display()));
     // These readers exit before the daemon can inspect them.

@@ -66,7 +66,8 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
     for round in 0..3 {
         let leader = cluster::leader(&managers.iter().collect::<Vec<_>>());
         daemons[leader].take().expect("the daemon is running").kill();
-        let (by, value) = (&managers[(leader + 1) % 3], format!("value-{round}"));
+        let by = &managers[(leader + 1) % 3];
+        let value = format!("value-{round}");
         wait_until("there is another leader", || {
             by.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
         });

@@ -147,7 +147,8 @@ impl Machine<'_> {
 
     fn run_lifecycle(&self, stack: &Stack) {
         let folder = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
-        let (run, page) = (|line: &str| self.run(&folder, line), format!("GET {}", stack.page));
+        let run = |line: &str| self.run(&folder, line);
+        let page = format!("GET {}", stack.page);
         stack.write(&folder, "alpha");
         run("stack deploy -c compose.yml shop");
         if stack.name == "wordpress" {

@@ -116,7 +116,8 @@ fn docker_py_failures_match_the_documentation() {
     let failing = own.tests.iter().filter(|(_, has_passed)| !**has_passed);
     let failing: BTreeSet<&str> =
         failing.filter_map(|(test, _)| test.rsplit("::").next()).collect();
-    let (unlisted, mended) = (&failed - &listed, &listed - &failing);
+    let unlisted = &failed - &listed;
+    let mended = &listed - &failing;
     assert!(
         unlisted.is_empty() && mended.is_empty(),
         "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {mended:#?}"

@@ -50,7 +50,8 @@ impl Machines {
     /// Runs a shell command on one machine.
     fn run(&self, at: usize, line: &str) -> Run {
         let (engine, node) = &self.all[at];
-        let (docker, coffer) = (engine.client(), binaries::coffer());
+        let docker = engine.client();
+        let coffer = binaries::coffer();
         let programs = [Path::new(docker.get_program()), coffer.as_path()];
         let programs = programs.map(|one| one.parent().unwrap().display().to_string());
         let mut shell = Command::new("sh");

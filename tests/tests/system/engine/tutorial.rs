@@ -24,7 +24,8 @@ pub(super) struct TutorialCommand {
 
 /// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
 pub(super) fn read(text: &str) -> (Vec<TutorialCommand>, String) {
-    let (mut typed, mut stack) = (Vec::<TutorialCommand>::new(), String::new());
+    let mut typed = Vec::<TutorialCommand>::new();
+    let mut stack = String::new();
     for (at, block) in text.split("```").enumerate().filter(|(at, _)| at % 2 == 1) {
         if let Some(yaml) = block.strip_prefix("yaml\n") {
             yaml.clone_into(&mut stack);

@@ -91,10 +91,12 @@ fn run_script(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
         "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
          else command docker \"$@\"; fi; }}\n"
     );
-    let (mut shell, folder) = (Command::new("timeout"), node.scratch().path("shop"));
+    let mut shell = Command::new("timeout");
+    let folder = node.scratch().path("shop");
     shell.arg(WAIT_TIMEOUT.as_secs().to_string());
     shell.args(["sh", "-ec", &format!("{own}{lines}")]).current_dir(&folder);
-    let (docker, coffer) = (docker(), binaries::coffer());
+    let docker = docker();
+    let coffer = binaries::coffer();
     let programs = [docker.get_program().as_ref(), coffer.as_path()];
     let programs = programs.map(|one| one.parent().unwrap().display().to_string());
     shell
@@ -113,7 +115,8 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let node = node_beside(&engine);
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
-    let (folder, (file, lines)) = (node.scratch().path("shop"), documented());
+    let folder = node.scratch().path("shop");
+    let (file, lines) = documented();
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("compose.yml"), file).unwrap();
     let shell = |lines: &str| run_script(&node, &compose, &engine.socket(), lines);

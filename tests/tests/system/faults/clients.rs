@@ -32,11 +32,15 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// message for each progress check that failed afterward.
 pub fn run_during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
     let first = Client::new(nodes, 0, Instant::now());
-    let (is_over, values, start) = (AtomicBool::new(false), AtomicU64::new(1), first.start);
+    let is_over = AtomicBool::new(false);
+    let values = AtomicU64::new(1);
+    let start = first.start;
     let calls = Mutex::new((0..KEYS).map(|key| first.create(key)).collect::<Vec<_>>());
     thread::scope(|scope| {
         for number in 0..CLIENTS {
-            let (is_over, values, calls) = (&is_over, &values, &calls);
+            let is_over = &is_over;
+            let values = &values;
+            let calls = &calls;
             scope.spawn(move || {
                 let own = Client::new(nodes, number, start).work(is_over, values);
                 calls.lock().expect("no client panics").extend(own);
@@ -98,7 +102,8 @@ impl Client {
         let made = made.expect("the manager responds in time").expect("the config is created");
         let made = CreateSecretsResponse::decode(&made[..]).expect("the response decodes");
         let answer = Some(CallResult { version: 1, index: made.index });
-        let (what, end) = (CallKind::Write { value: 0, answer }, micros(self.start));
+        let what = CallKind::Write { value: 0, answer };
+        let end = micros(self.start);
         Call { client: self.number, manager: 0, key, start, end, what }
     }
 
@@ -106,7 +111,8 @@ impl Client {
         let mut rng = SeededRng::new(0x1234_5678 + self.number as u64 * 77);
         let mut calls = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
-            let (key, manager) = (rng.below(KEYS), rng.below(self.wires.len()));
+            let key = rng.below(KEYS);
+            let manager = rng.below(self.wires.len());
             if rng.below(3) == 0 {
                 let value = values.fetch_add(1, Ordering::Relaxed);
                 calls.push(self.write(key, manager, value, rng.bytes(), rng.toss()));
@@ -138,7 +144,8 @@ impl Client {
         };
         let start = micros(self.start);
         let send = |manager: usize| {
-            let (path, bytes) = ("/coffer.v1.Configs/Rotate", request.encode_to_vec());
+            let path = "/coffer.v1.Configs/Rotate";
+            let bytes = request.encode_to_vec();
             let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
             let answer = RotateSecretsResponse::decode(&answer[..]).ok()?;
             Some(CallResult { version: *answer.numbers.first()?, index: answer.index })
@@ -152,7 +159,8 @@ impl Client {
 
     fn read(&self, key: usize, manager: usize) -> Option<Call> {
         let request = InspectSecretRequest { reference: name(key) };
-        let (path, bytes) = ("/coffer.v1.Configs/Inspect", request.encode_to_vec());
+        let path = "/coffer.v1.Configs/Inspect";
+        let bytes = request.encode_to_vec();
         let start = micros(self.start);
         let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
         let end = micros(self.start);

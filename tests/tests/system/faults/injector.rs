@@ -21,7 +21,8 @@ const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
 
 /// Injects faults for the duration `length`, and then clears all faults.
 pub fn inject_faults(ring: &FaultyCluster, rng: &mut SeededRng, length: Duration) {
-    let (start, is_over) = (Instant::now(), AtomicBool::new(false));
+    let start = Instant::now();
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let guest = scope.spawn(|| cycle_guest(ring, &is_over, start));
         let over = StopOnDrop(&is_over);

@@ -37,7 +37,8 @@ impl SupervisedCluster<'_> {
 
     /// Injects one fault, clears it again, and returns a description of the fault.
     fn inject_fault(&mut self, rng: &mut SeededRng) -> String {
-        let (kind, at) = (rng.below(KINDS), rng.below(self.nodes.len()));
+        let kind = rng.below(KINDS);
+        let at = rng.below(self.nodes.len());
         let lasts =
             Duration::from_millis(u64::try_from(300 + rng.below(FAULT_DURATION_MS)).unwrap());
         match kind {
@@ -115,7 +116,8 @@ fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsiz
         if is_over.load(Ordering::Relaxed) {
             return;
         }
-        let (value, by) = (format!("v{round}"), &nodes[round % nodes.len()]);
+        let value = format!("v{round}");
+        let by = &nodes[round % nodes.len()];
         let file = folder.join("value");
         fs::write(&file, &value).unwrap();
         let file = file.display();
@@ -148,11 +150,13 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let log = folder.join("log");
     let reader = reader::command(log.to_str());
     let nodes: Vec<Node> = (0..3).map(|at| Node::for_test().on_host(&hosts, at)).collect();
-    let (length, seed) = (super::length(SHORT), SeededRng::seed());
+    let length = super::length(SHORT);
+    let seed = SeededRng::seed();
     println!(
         "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --ignored --nocapture"
     );
-    let (mut supervised, mut rng) = (form(&hosts, &nodes), SeededRng::new(seed));
+    let mut supervised = form(&hosts, &nodes);
+    let mut rng = SeededRng::new(seed);
     let first = &nodes[0];
     for name in ["a", "b", "c"] {
         first.secret(name, b"v0");
@@ -169,7 +173,9 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let output = || parse_reader_output(&fs::read_to_string(&log).unwrap());
     let reached = |value: &str| output().0.iter().filter(|seen| seen.value == value).count();
     wait_until("all tasks read the first value", || reached("v0") >= 3);
-    let (is_over, done, start) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
+    let is_over = AtomicBool::new(false);
+    let done = AtomicUsize::new(0);
+    let start = Instant::now();
     thread::scope(|scope| {
         let _over = StopOnDrop(&is_over);
         scope.spawn(|| rotate(&nodes, &folder, &is_over, &done));

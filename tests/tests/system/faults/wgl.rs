@@ -45,7 +45,9 @@ struct Placed {
 impl Search<'_> {
     fn run(&mut self) -> Verdict {
         let mut done = vec![0_u64; self.calls.len().div_ceil(64)];
-        let (mut value, mut from, mut path) = (0, 0, Vec::<Placed>::new());
+        let mut value = 0;
+        let mut from = 0;
+        let mut path = Vec::<Placed>::new();
         loop {
             self.steps += 1;
             if self.steps > STEPS_MAX {

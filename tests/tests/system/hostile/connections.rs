@@ -221,7 +221,8 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
 #[test]
 fn ping_reports_the_node_state_without_an_api_call() {
     let [manager, worker] = nodes();
-    let (daemon, _worker) = (manager.start(), worker.start());
+    let daemon = manager.start();
+    let _worker = worker.start();
     assert_eq!(ping(&manager), "inactive");
     manager.coffer(&["cluster", "init", "--autolock"]).succeeded();
     add_worker(&worker, &manager);

@@ -39,7 +39,8 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
         let mut next = || watcher.message().unwrap().expect("the stream stays open");
         while !String::from_utf8_lossy(&next()).contains(&id) {}
     }
-    let (taken, elapsed) = (kib(&daemon, "VmRSS").saturating_sub(before), start.elapsed());
+    let taken = kib(&daemon, "VmRSS").saturating_sub(before);
+    let elapsed = start.elapsed();
     println!("{count} watchers: {taken} KiB, notified in {elapsed:?}");
     assert!(elapsed < Duration::from_secs(20), "notified in {elapsed:?}");
     let allowed = WATCHER_KIB_MAX * u64::try_from(count).unwrap();

@@ -172,7 +172,8 @@ fn replace_ca(node: &Node, ca: &Ca) {
 #[ignore = "slow: run .ci/run"]
 fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let [first, second] = cluster::nodes();
-    let (ca, runtime) = (Ca::new(), Runtime::new().unwrap());
+    let ca = Ca::new();
+    let runtime = Runtime::new().unwrap();
     let own_ip = |params: &mut CertificateParams, ip| {
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
     };

@@ -95,7 +95,8 @@ fn crash_while_locking_the_disk_loses_nothing() {
     let node = Node::for_test();
     let mut daemon = node.start_cluster();
     node.secret("s", b"value");
-    let (mut was_locked, mut key) = (0, None);
+    let mut was_locked = 0;
+    let mut key = None;
     let delays = [0, 5, 10, 15, 20, 25, 30, 40, 50, 60, 80, 100, 130, 160, 200];
     // Keep doubling the delay until a kill lands after the lock, even on a slow machine.
     let later = std::iter::successors(Some(400), |delay| Some(delay * 2)).take(7);

@@ -45,7 +45,8 @@ fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     let command =
         output.lines().find(|line| line.contains("--token")).expect("the join command is printed");
     let mut words = command.split_whitespace().skip(4);
-    let (token, addr) = (words.next().unwrap(), words.next().unwrap());
+    let token = words.next().unwrap();
+    let addr = words.next().unwrap();
     node.coffer(&["cluster", "join", "--token", token, addr]).assert_ok();
     daemon
 }
@@ -104,7 +105,8 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
 #[ignore = "slow: run .ci/run"]
 fn unlock_key_is_shown_without_quorum() {
     let [one, two] = cluster::nodes::<2>();
-    let (_first, address) = (one.start_cluster(), free_address());
+    let _first = one.start_cluster();
+    let address = free_address();
     let second = join_at(&one, &two, &address);
     wait_until("both managers are voters", || cluster::voters(&one) == 2);
     let key = lock(&two);

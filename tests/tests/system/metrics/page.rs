@@ -28,7 +28,8 @@ fn leader_reports_each_managers_progress() {
     first.coffer(&["cluster", "init"]).assert_ok();
     let other = second.start();
     join(&second, &first, &token(&first, "manager")).assert_ok();
-    let (own, second_id) = (id(&first), id(&second));
+    let own = id(&first);
+    let second_id = id(&second);
     for n in 0..3 {
         first.secret(&format!("s{n}"), b"value");
     }

@@ -93,7 +93,8 @@ fn no_node_is_healthy_without_a_majority() {
     let code = |at: usize| nodes[at].coffer(&["status"]).code;
     wait_until("all are healthy", || (0..5).all(|at| code(at) == Some(0)));
     let leads = leader(&nodes.each_ref());
-    let (follower, lost) = ((leads + 1) % 4, [(leads + 2) % 4, (leads + 3) % 4]);
+    let follower = (leads + 1) % 4;
+    let lost = [(leads + 2) % 4, (leads + 3) % 4];
     for at in lost {
         daemons[at].signal(Signal::KILL);
         wait_until("the manager has exited", || status(&nodes[at]).is_none());

@@ -20,8 +20,11 @@ impl Journal {
     /// daemons' logs.
     pub fn note(&self, text: &str) {
         let millis = coffer_os::clock::now().nanos() / 1_000_000;
-        let (secs, millis) = (millis / 1_000, millis % 1_000);
-        let (hour, minute, second) = (secs / 3_600 % 24, secs / 60 % 60, secs % 60);
+        let secs = millis / 1_000;
+        let millis = millis % 1_000;
+        let hour = secs / 3_600 % 24;
+        let minute = secs / 60 % 60;
+        let second = secs % 60;
         let done = (self.total("command"), self.total("fault"));
         println!("{hour:02}:{minute:02}:{second:02}.{millis:03} {done:?} {text}");
     }
@@ -40,8 +43,10 @@ impl Journal {
     }
 
     pub fn summary(&self) -> String {
-        let (commands, faults) = (self.total("command"), self.total("fault"));
-        let (seed, secs) = (self.seed, self.start.elapsed().as_secs());
+        let commands = self.total("command");
+        let faults = self.total("fault");
+        let seed = self.seed;
+        let secs = self.start.elapsed().as_secs();
         let mut lines =
             vec![format!("seed {seed}: {commands} commands, {faults} faults, {secs} s")];
         for ((category, name), count) in &self.counts {
@@ -51,7 +56,8 @@ impl Journal {
             let mut sorted = durations.clone();
             sorted.sort_unstable();
             let count = sorted.len();
-            let (median, longest) = (sorted[count / 2], sorted[count - 1]);
+            let median = sorted[count / 2];
+            let longest = sorted[count - 1];
             lines.push(format!("{count:>6} {what}: median {median:.1?}, longest {longest:.1?}"));
         }
         lines.join("\n") + "\n"

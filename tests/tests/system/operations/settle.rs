@@ -174,7 +174,8 @@ impl Cluster<'_> {
     /// Returns the reason why a node must leave and rejoin the cluster, or `None` if none of the
     /// documented reasons applies.
     fn reason_to_reset(&self, survey: &Survey, at: usize, since: Instant) -> Option<&'static str> {
-        let (status, id) = (survey.statuses[at].as_ref()?, survey.id_of(at)?);
+        let status = survey.statuses[at].as_ref()?;
+        let id = survey.id_of(at)?;
         if survey.voter(&id).is_some() {
             return None;
         }

@@ -42,7 +42,8 @@ impl Writes {
 
     /// Attempts one write, and records it if it is acknowledged.
     pub fn write(&self, wire: &Wire) {
-        let (name, sent) = (random_name(), Instant::now());
+        let name = random_name();
+        let sent = Instant::now();
         let spec = Some(SecretSpec { name: name.clone() });
         let value = NewValue { spec, value: name.clone().into_bytes(), version_limit: 1 };
         let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };

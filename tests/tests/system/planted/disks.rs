@@ -99,7 +99,8 @@ fn unpersisted_vote_cannot_elect_a_leader() {
             wait_until("all managers are voters", || voters(node) == 3);
         }
         let first = leader(&nodes.each_ref());
-        let (other, bad) = ((first + 1) % 3, (first + 2) % 3);
+        let other = (first + 1) % 3;
+        let bad = (first + 2) % 3;
         disks[bad].set(|faults| faults.hangs = true);
         daemons[first].take().expect("the daemon is running").kill();
         let left = [&nodes[other], &nodes[bad]];

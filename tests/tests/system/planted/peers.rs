@@ -30,7 +30,8 @@ fn audit_names_the_manager_that_forwarded_a_call() {
         let nodes = planted.nodes::<3>();
         let _daemons = form(&nodes);
         let first = leader(&nodes.each_ref());
-        let (liar, blamed) = ((first + 1) % 3, (first + 2) % 3);
+        let liar = (first + 1) % 3;
+        let blamed = (first + 2) % 3;
         let impostor = Impostor::of(&nodes[liar]);
         // The config does not exist, but the rejected call is still audited.
         let remove = Some(SecretId { class: 1, id: "a".repeat(25) });

@@ -73,7 +73,8 @@ fn write(places: &[ManagerSlot<'_>], by: usize, is_over: &AtomicBool) -> WriteSt
             NewVersion { reference: format!("w{by}"), value: b"next".to_vec(), expected: 0 };
         let request =
             RotateSecretsRequest { versions: vec![version], ..RotateSecretsRequest::default() };
-        let (wire, start) = (Wire::lazy(place.node), Instant::now());
+        let wire = Wire::lazy(place.node);
+        let start = Instant::now();
         match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())
         {
             Some(Ok(_)) => stats.done += 1,
@@ -125,7 +126,8 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     let is_over = AtomicBool::new(false);
     let stats = thread::scope(|scope| {
         let writers = [0, 1].map(|by| {
-            let (places, is_over) = (&places, &is_over);
+            let places = &places;
+            let is_over = &is_over;
             scope.spawn(move || write(places, by, is_over))
         });
         let over = StopOnDrop(&is_over);
@@ -146,7 +148,8 @@ fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     // is rejected, while everything else works.
     let first = (leader(&nodes) + 1) % 3;
     places[first].restart_as(newer);
-    let (known, next) = (Level::known().0, next_level());
+    let known = Level::known().0;
+    let next = next_level();
     let early = format!(
         "this operation requires feature level {next}, but the cluster is at level {known}"
     );

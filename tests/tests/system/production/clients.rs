@@ -114,7 +114,8 @@ impl Clients {
     }
 
     fn read_consul(&self, query: &str) -> Option<(u64, Reply)> {
-        let (floor, path) = (self.consul.load(SeqCst), format!("{CONSUL_COUNTER}{query}"));
+        let floor = self.consul.load(SeqCst);
+        let path = format!("{CONSUL_COUNTER}{query}");
         let reply = served(self.endpoint().consul.try_send("GET", &path, b""))?;
         let bytes = BASE64.decode(reply.json[0]["Value"].as_str().unwrap().as_bytes()).unwrap();
         let value: u64 = String::from_utf8(bytes).unwrap().parse().unwrap();

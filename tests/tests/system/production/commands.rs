@@ -43,8 +43,10 @@ impl Operation {
 impl Cluster<'_> {
     /// Runs a command during a fault, and checks that everything makes progress afterward.
     pub fn run_step(&mut self, operation: Operation, fault: Fault) {
-        let (on, target) = (self.pick(self.managers.clone()), self.random.below(NODES));
-        let (line, id) = (self.plan(operation, target), self.ids[target].clone());
+        let on = self.pick(self.managers.clone());
+        let target = self.random.below(NODES);
+        let line = self.plan(operation, target);
+        let id = self.ids[target].clone();
         let victims = self.prepare(fault);
         if operation == Operation::Drain {
             // A drained node empties its volumes, so an operator stops their containers first.

@@ -82,7 +82,8 @@ pub fn fill_response_cache(manager: &Node) {
     let wire = Wire::of(manager);
     for _ in 0..REQUESTS_KEPT {
         let request_id = random_name().into_bytes();
-        let (reference, value) = ("filler".to_owned(), request_id.clone());
+        let reference = "filler".to_owned();
+        let value = request_id.clone();
         let versions = vec![NewVersion { reference, value, expected: 0 }];
         let request = RotateSecretsRequest { versions, request_id, ..Default::default() };
         let send = || wire.call("/coffer.v1.Configs/Rotate", request.encode_to_vec()).ok();

@@ -31,13 +31,15 @@ const CERTIFICATES: &str = "cert ls --all -q";
 impl Cluster<'_> {
     /// Destroys the cluster and restores it. The clients must have stopped.
     pub fn check_restore(&mut self) {
-        let (old, clients) = (self.manager(), self.clients);
+        let old = self.manager();
+        let clients = self.clients;
         let run = |node: &Node, line: &str| query(node, line).unwrap();
         self.wait("a longer interval", || query(old, "secret update db --rotate-every 30d"));
         self.wait("the last rotation", || require(self.rotation("Step")? == "idle", "not idle"));
         self.journal.note(&format!("{} scheduled rotations", self.rotation("Rounds").unwrap()));
         old.coffer(&["audit", "verify"]).succeeded();
-        let (expected, serials) = (INVENTORY.map(|line| run(old, line)), run(old, CERTIFICATES));
+        let expected = INVENTORY.map(|line| run(old, line));
+        let serials = run(old, CERTIFICATES);
         self.wait_for_backup(self.applied_index());
         (0..NODES).for_each(|at| self.remove_container(at));
         self.power_off(&Vec::from_iter(0..NODES));
@@ -46,7 +48,8 @@ impl Cluster<'_> {
         let names = fs::read_dir(&folder).unwrap().map(|file| file.unwrap().file_name());
         let last = folder.join(names.max().unwrap());
         let new = &Node::for_test().with_address();
-        let (daemon, key) = (new.start(), new.scratch().file("key.txt", IDENTITY.as_bytes()));
+        let daemon = new.start();
+        let key = new.scratch().file("key.txt", IDENTITY.as_bytes());
         run(new, &format!("backup restore -i {} {}", key.display(), last.display()));
         for (line, expected) in INVENTORY.iter().zip(expected) {
             assert!(run(new, line) == expected, "the restore changed the output of `{line}`");

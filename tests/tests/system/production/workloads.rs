@@ -42,7 +42,8 @@ const LIFETIME_SECS_MIN: u64 = 17 * 60;
 impl Cluster<'_> {
     /// Creates all workloads. Backups and rotations are scheduled at the given interval.
     pub fn deploy(&self, interval: &str) {
-        let (manager, backups) = (self.manager(), self.manager().scratch().path("backups"));
+        let manager = self.manager();
+        let backups = self.manager().scratch().path("backups");
         let run = |line: &str| query(manager, line).unwrap();
         run(&format!(
             "swarm update --api-addr 2376 --consul-addr 8500 --dns-addr 8600 \
@@ -73,7 +74,9 @@ impl Cluster<'_> {
 
     /// Waits until every workload has made progress, and checks that no write is lost.
     pub fn check_progress(&mut self) {
-        let (start, clients, manager) = (Instant::now(), self.clients, self.manager());
+        let start = Instant::now();
+        let clients = self.clients;
+        let manager = self.manager();
         let rounds = self.wait("the manager serves", || self.rotation("Rounds"));
         let index = self.applied_index();
         let vault = self.check_clients();
@@ -98,8 +101,10 @@ impl Cluster<'_> {
 
     /// Waits until every client has done something new, and returns a new value of Vault's counter.
     pub fn check_clients(&self) -> u64 {
-        let (start, clients) = (Instant::now(), self.clients);
-        let (vault, consul) = (clients.vault.load(SeqCst) + 1, clients.consul.load(SeqCst) + 1);
+        let start = Instant::now();
+        let clients = self.clients;
+        let vault = clients.vault.load(SeqCst) + 1;
+        let consul = clients.consul.load(SeqCst) + 1;
         self.wait("the clients", || {
             require(clients.writes.has_succeeded_since(start), "no config is written")?;
             require(clients.vault.load(SeqCst) >= vault, "no write through Vault's API")?;
@@ -204,7 +209,8 @@ fn start_unit(node: &Node, counter: u64) -> Result<u64, String> {
         credential.ok_or_else(|| format!("cannot load {id} at {:?}", node.address()))
     };
     let value: Value = serde_json::from_str(&load("counter")?).unwrap();
-    let (chain, key) = (load("web.cert.pem")?, load("web.key.pem")?);
+    let chain = load("web.cert.pem")?;
+    let key = load("web.key.pem")?;
     assert!(key_matches(&key, &chain, &coffer_os::entropy::source()), "wrong key for {chain}");
     let expiry_secs = Summary::of_pem(&chain).unwrap().not_after_secs;
     let left_secs = expiry_secs.saturating_sub(coffer_os::clock::now().secs());
@@ -223,7 +229,8 @@ fn check_report(line: &str, counter: u64, serials: &str) -> Result<(), String> {
 }
 
 fn check_dns(ip: &str) -> Result<(), String> {
-    let (socket, mut response) = (UdpSocket::bind("0.0.0.0:0").unwrap(), [0; 512]);
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    let mut response = [0; 512];
     socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
     let sent = socket.send_to(DNS_QUERY, (ip, 8600));
     sent.and_then(|_| socket.recv(&mut response)).map_err(|error| error.to_string())?;

@@ -28,7 +28,8 @@ fn import_keeps_numbers_times_deletions_and_settings() {
     let bao = OpenBao::for_test();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let (source, copy) = (&bao.client, &Client::socket(&node));
+    let source = &bao.client;
+    let copy = &Client::socket(&node);
     let settings = json!({"max_versions": 4, "cas_required": true, "delete_version_after": "90h", "custom_metadata": {"a": "b"}});
     source.post(METADATA, &settings).expect(204);
     source.post("secret/metadata/empty", &settings).expect(204);
@@ -40,7 +41,8 @@ fn import_keeps_numbers_times_deletions_and_settings() {
     let daemon = node.start();
     cluster::wait_for_write(&node);
     for path in [METADATA, "secret/metadata/empty"] {
-        let (mut expected, found) = (source.get(path).data(), copy.get(path).data());
+        let mut expected = source.get(path).data();
+        let found = copy.get(path).data();
         if let Some(deleted) = expected["versions"].get_mut("6") {
             // The source does not return the value of a deleted version.
             deleted["destroyed"] = true.into();
@@ -63,7 +65,8 @@ fn repeated_import_follows_the_source_only_with_rotate() {
     let bao = OpenBao::for_test();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let (source, copy) = (&bao.client, &Client::socket(&node));
+    let source = &bao.client;
+    let copy = &Client::socket(&node);
     source.post("secret/config", &json!({"max_versions": 20})).expect(204);
     write(source, 1);
     assert_eq!(import(&node, source, &[]), "created");
@@ -91,7 +94,8 @@ fn import_spares_running_programs_and_unrelated_history() {
     let bao = OpenBao::for_test();
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let (source, copy) = (&bao.client, &Client::socket(&node));
+    let source = &bao.client;
+    let copy = &Client::socket(&node);
     source.post("secret/config", &json!({"cas_required": true})).expect(204);
     write(source, 1);
     assert_eq!(import(&node, source, &[]), "created");

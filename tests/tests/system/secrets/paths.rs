@@ -67,7 +67,8 @@ fn docker_api_creates_and_lists_plain_names_only() {
     let daemon = node.start_cluster();
     create(&node, &["plain", "prod/db"]);
     let send = |method: &str, body: &str| {
-        let (mut socket, mut reply) = (UnixStream::connect(node.socket()).unwrap(), String::new());
+        let mut socket = UnixStream::connect(node.socket()).unwrap();
+        let mut reply = String::new();
         let headers = "Host: docker\r\nConnection: close\r\nContent-Type: application/json";
         let request = format!(
             "{method} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
@@ -198,7 +199,8 @@ fn worker_receives_a_task_with_many_long_paths() {
     let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
-    let (long, file) = (vec!["a".repeat(255); 4].join("/"), manager.scratch().path("env"));
+    let long = vec!["a".repeat(255); 4].join("/");
+    let file = manager.scratch().path("env");
     manager.secret(&long, b"x");
     manager.coffer(&["audit", "--object", &long, "--log", "changes"]).succeeded();
     let variables = (0..20).map(|at| format!("V{at}={}", "v".repeat(50_000)));

@@ -45,7 +45,8 @@ fn used() -> Duration {
 
 /// Throttles this thread, including all its tasks, to half a core.
 async fn held_to_half_a_core() {
-    let (start, first) = (Instant::now(), used());
+    let start = Instant::now();
+    let first = used();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         thread::sleep(((used() - first) * 2).saturating_sub(start.elapsed()));
@@ -90,8 +91,8 @@ fn memory_kib(daemon: &Daemon) -> u64 {
 /// Freezes the leader, and returns how long it takes to elect another.
 fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     let first = leader(&nodes.each_ref());
-    let (others, own) =
-        ([(first + 1) % 3, (first + 2) % 3], coffer_tests::cluster::id(&nodes[first]));
+    let others = [(first + 1) % 3, (first + 2) % 3];
+    let own = coffer_tests::cluster::id(&nodes[first]);
     let start = Instant::now();
     daemons[first].signal(Signal::STOP);
     let took = wait_for("another leader", || {
@@ -126,7 +127,8 @@ fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
 
 /// Runs one round, which measures secret rotations for a while and then times a leader election.
 fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
-    let (start, before) = (Instant::now(), done.load(Ordering::Relaxed));
+    let start = Instant::now();
+    let before = done.load(Ordering::Relaxed);
     while start.elapsed() < TURN {
         thread::sleep(TURN / 20);
         let most = daemons.iter().map(memory_kib).max().unwrap_or_default();
@@ -147,16 +149,20 @@ fn rotations_and_elections_continue_under_attack() {
     let nodes = nodes.map(|node| node.with_log_segments_of(super::SEGMENT_BYTES));
     let daemons = form(&nodes);
     (0..WRITERS).for_each(|writer| super::create(&nodes[0], "Secrets", writer));
-    let (is_over, is_wanted, done) =
-        (AtomicBool::new(false), AtomicBool::new(false), AtomicU64::new(0));
-    let (start, length) = (Instant::now(), super::length());
+    let is_over = AtomicBool::new(false);
+    let is_wanted = AtomicBool::new(false);
+    let done = AtomicU64::new(0);
+    let start = Instant::now();
+    let length = super::length();
     let mut stats = [RoundStats::default(), RoundStats::default()];
     let ports = nodes.each_ref().map(port);
     thread::scope(|scope| {
         let _ends = StopThreads([&is_wanted, &is_over]);
         scope.spawn(|| attack_all(ports, &is_wanted, &is_over));
         for writer in 0..WRITERS {
-            let (node, is_over, done) = (&nodes[writer % 3], &is_over, &done);
+            let node = &nodes[writer % 3];
+            let is_over = &is_over;
+            let done = &done;
             scope.spawn(move || super::write(node, "Secrets", writer, is_over, done));
         }
         for count in 0.. {

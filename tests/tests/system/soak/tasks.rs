@@ -55,7 +55,9 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
         });
     };
     scale(&replicas);
-    let (start, length, mut held) = (Instant::now(), super::length(), Vec::new());
+    let start = Instant::now();
+    let length = super::length();
+    let mut held = Vec::new();
     // The comparison needs at least three rounds.
     while start.elapsed() < length || held.len() < 3 {
         let value = format!("value-{}", held.len() + 1);
@@ -67,14 +69,17 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
     // middle third.
     let third = held.len() / 3;
-    let (middle, end) = (&held[third..2 * third], &held[2 * third..]);
+    let middle = &held[third..2 * third];
+    let end = &held[2 * third..];
     let most =
         |of: fn(&ResourceUsage) -> u64| middle.iter().map(of).max().expect("there are rounds");
     let least = |of: fn(&ResourceUsage) -> u64| end.iter().map(of).min().expect("there are rounds");
-    let (before, after) = (most(|held| held.bytes), least(|held| held.bytes));
+    let before = most(|held| held.bytes);
+    let after = least(|held| held.bytes);
     println!("{count} tasks, {} rounds: {:?}, then {:?}", held.len(), held[0], held.last());
     assert!(after <= before + before / 10 + SLACK_BYTES, "{before} bytes became {after}");
-    let (before, after) = (most(|held| held.descriptors), least(|held| held.descriptors));
+    let before = most(|held| held.descriptors);
+    let after = least(|held| held.descriptors);
     assert!(after <= before + SLACK_DESCRIPTORS, "{before} descriptors became {after}");
     daemon.stop();
     node.assert_nothing_runs();

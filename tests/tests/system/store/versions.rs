@@ -70,7 +70,8 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
                   [ \"$new\" = \"$old\" ] || { echo \"$new\"; old=$new; }; done";
     node.service("web", &["user", "pass"], script);
     node.logs_with("web", "u1/p1");
-    let (user, pass) = (node.scratch().path("u"), node.scratch().path("p"));
+    let user = node.scratch().path("u");
+    let pass = node.scratch().path("p");
     for round in 2..6 {
         std::fs::write(&user, format!("u{round}")).unwrap();
         std::fs::write(&pass, format!("p{round}")).unwrap();

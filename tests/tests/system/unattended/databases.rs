@@ -83,7 +83,8 @@ impl Site<'_> {
     }
 
     fn set_up(&self, database: &Database) {
-        let (kind, users) = (database.kind, database.users());
+        let kind = database.kind;
+        let users = database.users();
         let turns = if users.len() == 2 { "--rotate-users app_a,app_b" } else { "" };
         self.managers[0].secret(&format!("{kind}-admin"), ADMIN_PASSWORD.as_bytes());
         self.coffer(&format!(
@@ -247,7 +248,8 @@ impl Site<'_> {
 
     /// Asserts that the clients used every version, and that only the last two still work.
     fn assert_history(&self, database: &Database, logs: &str) {
-        let (attempts, prefix) = (self.attempts("web.1"), format!("ok {} ", database.kind));
+        let attempts = self.attempts("web.1");
+        let prefix = format!("ok {} ", database.kind);
         let mut seen = BTreeSet::new();
         let logins = attempts.iter().filter_map(|line| line.strip_prefix(&prefix)?.split_once(' '));
         let logins: Vec<_> = logins.filter(|login| seen.insert(*login)).collect();
@@ -279,7 +281,8 @@ fn no_login_fails_during_twenty_rotations_with_crashes() {
     let databases: Vec<_> = KINDS.into_iter().map(Database::for_test).collect();
     let shared = Scratch::new();
     fs::set_permissions(shared.folder(), PermissionsExt::from_mode(0o777)).unwrap();
-    let (cofferd, mut command) = (worker.cofferd(), with_clients(&databases, &shared));
+    let cofferd = worker.cofferd();
+    let mut command = with_clients(&databases, &shared);
     command.arg(cofferd.get_program()).args(cofferd.get_args());
     let mut daemons = cluster::form(&managers);
     daemons.push(Daemon::start(&worker, command));

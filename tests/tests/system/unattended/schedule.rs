@@ -244,12 +244,13 @@ fn schedule_needs_its_authors_rights_and_hides_names() {
 fn restored_schedule_is_paused_until_it_is_resumed() {
     let old = Node::for_test();
     let new = Node::for_test();
-    let (daemon, _other) = (old.start_cluster(), new.start());
+    let daemon = old.start_cluster();
+    let _other = new.start();
     let rounds = |node| rotation(node, "Rounds").parse::<u64>().unwrap();
     as_root(&old, "secret create db --generate --rotate-every 1s");
     wait_until("a round runs by itself", || rounds(&old) > 0);
-    let (backup, key) =
-        (old.scratch().path("backup"), old.scratch().file("key", IDENTITY.as_bytes()));
+    let backup = old.scratch().path("backup");
+    let key = old.scratch().file("key", IDENTITY.as_bytes());
     as_root(&old, &format!("backup save -r {RECIPIENT} {}", backup.display()));
     daemon.stop();
     as_root(&new, &format!("backup restore -i {} {}", key.display(), backup.display()));

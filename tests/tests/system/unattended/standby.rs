@@ -115,7 +115,8 @@ fn round_waits_for_a_pinned_service_without_tasks() {
 #[ignore = "slow: run .ci/run"]
 fn round_waits_for_a_node_that_is_down() {
     let [manager, worker] = cluster::nodes();
-    let (daemon, lost) = (manager.start_cluster(), worker.start());
+    let daemon = manager.start_cluster();
+    let lost = worker.start();
     let id = cluster::add_worker(&worker, &manager);
     manager.ok(SCHEDULED);
     verifier(&manager, "web", &format!("--secret-signal SIGHUP --constraint node.id=={id}"));

@@ -59,7 +59,8 @@ fn state_copied_to_another_tpm_stays_locked() {
     let tools = UnlockTools::for_test();
     let node = Node::for_test();
     let copy = Node::for_test();
-    let (tpm, other) = (Device::tpm(&tools), Device::tpm(&tools));
+    let tpm = Device::tpm(&tools);
+    let other = Device::tpm(&tools);
     let daemon = tpm.start_daemon(&node);
     create_locked_cluster(&node);
     let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
@@ -114,7 +115,8 @@ fn concurrent_commands_can_share_a_software_tpm() {
 fn one_reachable_tang_server_is_necessary_and_sufficient() {
     let tools = UnlockTools::for_test();
     let node = Node::for_test();
-    let (mut first, mut second) = (Device::tang(&tools), Device::tang(&tools));
+    let mut first = Device::tang(&tools);
+    let mut second = Device::tang(&tools);
     let servers = format!("{} {}", first.setting().1, second.setting().1);
     let [before, after] = [(); 2].map(|()| {
         let mut command = first.cofferd(&node);
@@ -141,7 +143,8 @@ fn one_reachable_tang_server_is_necessary_and_sufficient() {
 #[ignore = "needs swtpm: run .ci/run"]
 fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
     let tools = UnlockTools::for_test();
-    let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
+    let tpm = Device::tpm(&tools);
+    let tang = Device::tang(&tools);
     let twice = format!("COFFER_TANG_SERVERS='{0} {0}'", tang.setting().1);
     for (device, setting) in [(&tpm, ""), (&tang, twice.as_str())] {
         let key = random_name() + &random_name();
@@ -168,7 +171,8 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
 #[ignore = "needs swtpm: run .ci/run"]
 fn unlock_recipes_refuse_unusable_settings() {
     let tools = UnlockTools::for_test();
-    let (tpm, tang) = (Device::tpm(&tools), Device::tang(&tools));
+    let tpm = Device::tpm(&tools);
+    let tang = Device::tang(&tools);
     for (device, setting, reason) in [
         (&tpm, "COFFER_TPM_DEVICE=/dev/missing", "Failed to initialize TCTI"),
         (&tang, "COFFER_TANG_SERVERS=", "no Tang server is configured"),

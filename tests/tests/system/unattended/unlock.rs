@@ -171,7 +171,8 @@ fn broken_unlock_commands_warn_and_leak_nothing() {
     let [node] = &nodes("1s");
     let (daemon, key) = start_autolocked(node);
     let copy = || fs::read(node.state_dir().join("cluster/unlock-key.1")).unwrap();
-    let (before, markers) = (copy(), markers(&key));
+    let before = copy();
+    let markers = markers(&key);
     let echo = |encoder, code| format!("exec >&2; printf 'bad input: '; {encoder}; exit {code}");
     for (script, reason) in [
         (FAILS, "encrypt' failed (exit status: 3): No such device"),

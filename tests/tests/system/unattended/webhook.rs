@@ -17,7 +17,8 @@ fn inspect(node: &Node, field: &str) -> String {
 #[ignore = "slow: run .ci/run"]
 fn warning_is_reported_once_across_a_leader_change() {
     let nodes = nodes::<3>();
-    let (mut daemons, receiver) = (form(&nodes), Receiver::start());
+    let mut daemons = form(&nodes);
+    let receiver = Receiver::start();
     let first = leader(&nodes.each_ref());
     let follower = &nodes[(first + 1) % 3];
     receiver.subscribe(follower);
@@ -46,7 +47,8 @@ fn warning_is_reported_once_across_a_leader_change() {
 #[ignore = "needs OpenSSH: run .ci/run"]
 fn hanging_receiver_blocks_nothing_and_loses_nothing() {
     let [node] = serving_nodes();
-    let (daemon, receiver) = (node.start_cluster(), Receiver::start());
+    let daemon = node.start_cluster();
+    let receiver = Receiver::start();
     receiver.subscribe(&node);
     receiver.respond_with(None);
     let dana = Person::new("dana").invited(&node, "");
@@ -72,7 +74,8 @@ fn hanging_receiver_blocks_nothing_and_loses_nothing() {
 #[ignore = "slow: run .ci/run"]
 fn failed_rotation_is_reported_once_without_its_value() {
     let [node] = nodes();
-    let (_daemon, receiver) = (node.start_cluster(), Receiver::start());
+    let _daemon = node.start_cluster();
+    let receiver = Receiver::start();
     as_root(&node, "secret create db --generate");
     let mut job = words(
         "service create -d --name job --mode replicated-job --restart-condition none --secret source=db@standby,target=standby -- sh -c",
@@ -94,7 +97,8 @@ fn failed_rotation_is_reported_once_without_its_value() {
 #[ignore = "needs OpenSSH: run .ci/run"]
 fn webhook_needs_an_admin_and_hides_its_credentials() {
     let [node] = serving_nodes();
-    let (daemon, receiver) = (node.start_cluster(), Receiver::start());
+    let daemon = node.start_cluster();
+    let receiver = Receiver::start();
     let url = format!("{}{PATH}", receiver.origin);
     let dana = Person::new("dana").invited(&node, "--role admin --names shop-*");
     for verb in ["set -", "inspect", "test", "rm"] {
@@ -123,7 +127,8 @@ fn webhook_needs_an_admin_and_hides_its_credentials() {
 #[ignore = "slow: run .ci/run"]
 fn restore_keeps_the_webhook_but_not_its_queue() {
     let [old, new] = nodes();
-    let (daemon, receiver) = (old.start_cluster(), Receiver::start());
+    let daemon = old.start_cluster();
+    let receiver = Receiver::start();
     receiver.subscribe(&old);
     receiver.respond_with(Some(503));
     old.coffer(&words("secret create early --generate --rotate-every 1d --rotate-job later"))
@@ -136,7 +141,8 @@ fn restore_keeps_the_webhook_but_not_its_queue() {
     daemon.stop();
 
     receiver.respond_with(Some(200));
-    let (_daemon, key) = (new.start(), new.scratch().file("identity", backup::IDENTITY.as_bytes()));
+    let _daemon = new.start();
+    let key = new.scratch().file("identity", backup::IDENTITY.as_bytes());
     as_root(&new, &format!("backup restore -i {} {}", key.display(), file.display()));
     as_root(&new, "webhook test");
     wait_until("the queue is empty", || inspect(&new, "Queued") == "0\n");

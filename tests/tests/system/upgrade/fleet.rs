@@ -31,7 +31,8 @@ pub struct Build {
 
 impl Build {
     pub fn copy(name: &'static str, programs: &Path) -> Self {
-        let (scratch, daemon) = (Scratch::new(), programs.join("cofferd"));
+        let scratch = Scratch::new();
+        let daemon = programs.join("cofferd");
         Run::of(Command::new("install").arg(&daemon).arg(scratch.folder()), b"").assert_ok();
         let version = Run::of(Command::new(daemon).arg("--version"), b"").word();
         let version = words(&version)[1].to_owned();
@@ -93,7 +94,8 @@ impl<'a> Fleet<'a> {
         let first = &nodes[0];
         build.coffer(first, "cluster init", "").assert_ok();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
-            let (token, address) = (cluster::token(first, role), first.address().unwrap());
+            let token = cluster::token(first, role);
+            let address = first.address().unwrap();
             let joined = build.coffer(node, &format!("cluster join --token {token} {address}"), "");
             // On a busy machine, the join may time out and finish in the background.
             if !joined.stderr.contains("Timeout was reached before node joined.") {
@@ -121,7 +123,8 @@ impl<'a> Fleet<'a> {
     /// Installs a build, sends `SIGHUP` as `systemctl reload` does, and waits for a healthy
     /// cluster.
     pub fn reload(&mut self, at: usize, build: &'a Build) {
-        let (member, start) = (&mut self.members[at], Instant::now());
+        let member = &mut self.members[at];
+        let start = Instant::now();
         let before = supervisor::daemon(member.node);
         build.install(member.node);
         member.supervisor.signal(Signal::HUP);

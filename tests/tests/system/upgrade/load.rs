@@ -73,10 +73,12 @@ impl<'a> Load<'a> {
     /// Rotates with each client through each manager in turn, and checks the previous rotation.
     fn keep_rotating(&self, clients: [&Build; 2], is_over: &AtomicBool) {
         // A rotation whose daemon was killed may or may not be applied.
-        let (mut acknowledged, mut uncertain) = (0, BTreeSet::new());
+        let mut acknowledged = 0;
+        let mut uncertain = BTreeSet::new();
         while !is_over.load(Ordering::Relaxed) {
             let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
-            let (client, manager) = (clients[round % 2], self.managers[round % MANAGERS]);
+            let client = clients[round % 2];
+            let manager = self.managers[round % MANAGERS];
             if let Ok(found) = client.coffer(manager, "secret read a", "").stdout.parse::<usize>() {
                 let is_kept = found == acknowledged || uncertain.contains(&found);
                 assert!(is_kept, "rotation {acknowledged} is lost: the value is {found}");
@@ -95,7 +97,8 @@ impl<'a> Load<'a> {
 
     /// Waits until every manager has accepted a new write, and every task has read a new value.
     pub fn wait_for_progress(&self) {
-        let (start, round) = (Instant::now(), self.round.load(Ordering::Relaxed));
+        let start = Instant::now();
+        let round = self.round.load(Ordering::Relaxed);
         for (at, writes) in self.writes.iter().enumerate() {
             wait_until(&format!("a write through node {at}"), || writes.has_succeeded_since(start));
         }

@@ -64,7 +64,8 @@ fn plain_names_are_raw_values_under_their_own_mount() {
 fn deletion_and_settings_apply_to_both_apis() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
-    let (vault, name) = (Client::admin(&node), "secret/shop/db");
+    let vault = Client::admin(&node);
+    let name = "secret/shop/db";
     let read = || node.coffer(&["secret", "read", "--field", "password", name]);
     vault.post(DB, &password("one")).expect(200);
     vault.post(DB, &password("two")).expect(200);

@@ -26,7 +26,9 @@ fn issued_certificate_verifies_until_it_is_revoked() {
     needs::programs(&["openssl"]);
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let (admin, stranger, sh) = (Client::admin(&node), Client::of(&node), Shell(&node));
+    let admin = Client::admin(&node);
+    let stranger = Client::of(&node);
+    let sh = Shell(&node);
     stranger.get("pki/ca").refused(400, "no workload CA yet");
     as_root(&node, "cert profile create web --dns .a.test --use both --max-ttl 1h");
     let request = json!({"common_name": "x.a.test", "ttl": "2160h0m0s", "format": "pem_bundle"});

@@ -76,7 +76,8 @@ fn every_endpoint_of_a_secret_checks_the_same_rights() {
 fn paths_are_decoded_once_and_never_normalized() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let (root, value) = (Client::socket(&node), json!({"data": {}}));
+    let root = Client::socket(&node);
+    let value = json!({"data": {}});
     root.post("secret/data/a%2Fb+c%20%C3%A9", &value).expect(200);
     assert_eq!(root.get("secret/metadata/a?list=True").data()["keys"], json!(["b+c \u{e9}"]));
     let long = "a/".repeat(600) + "a";
@@ -133,7 +134,9 @@ fn bodies_are_bounded_and_never_quoted() {
 fn missing_vault_features_are_refused_by_name() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let (root, stranger, value) = (Client::socket(&node), Client::of(&node), json!({"data": {}}));
+    let root = Client::socket(&node);
+    let stranger = Client::of(&node);
+    let value = json!({"data": {}});
     for (header, name) in [("X-Vault-Wrap-TTL", "wrapping"), ("X-Vault-Namespace", "namespaces")] {
         root.with_header(header, "60").post("secret/data/a", &value).refused(400, name);
     }
@@ -172,7 +175,8 @@ fn missing_vault_features_are_refused_by_name() {
 #[test]
 fn health_reports_a_new_or_locked_node() {
     let [node] = vault_api::nodes();
-    let (daemon, client) = (node.start(), Client::socket(&node));
+    let daemon = node.start();
+    let client = Client::socket(&node);
     assert_eq!(client.get("sys/health").expect(501)["initialized"], false);
     client.get("sys/health?uninitcode=299&other=1").expect(299);
     client.get("secret/data/a").expect(503);

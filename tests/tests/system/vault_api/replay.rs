@@ -49,7 +49,8 @@ impl Server {
     }
 
     fn openbao(root: &Client, issuer: &Issuer) -> Self {
-        let (keys, ca) = (issuer.url() + "/keys", fs::read_to_string(issuer.ca()).unwrap());
+        let keys = issuer.url() + "/keys";
+        let ca = fs::read_to_string(issuer.ca()).unwrap();
         let role = json!({
             "token_policies": "app", "token_ttl": "1h", "role_id": "app",
             "role_type": "jwt", "user_claim": "sub", "bound_audiences": "vault",
@@ -158,7 +159,8 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
     needs::programs(&["openssl"]);
     let [node] = vault_api::nodes();
     let openbao = OpenBao::for_test();
-    let (_daemon, issuer) = (node.start_cluster(), Issuer::at("127.0.0.1"));
+    let _daemon = node.start_cluster();
+    let issuer = Issuer::at("127.0.0.1");
     let mut servers = [Server::coffer(&node, &issuer), Server::openbao(&openbao.client, &issuer)];
     let claims = json!({"sub": SUBJECT, "kubernetes.io": {"serviceaccount": {"uid": UID}}});
     let jwt = issuer.state().sign("vault", &claims);
@@ -180,7 +182,8 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
         }
         let names: BTreeSet<_> = ours.keys().chain(theirs.keys()).collect();
         for name in names.into_iter().filter(|name| ours.get(*name) != theirs.get(*name)) {
-            let (ours, theirs) = (ours.get(name), theirs.get(name));
+            let ours = ours.get(name);
+            let theirs = theirs.get(name);
             match known.iter_mut().find(|known| known.covers(path, name, ours, theirs)) {
                 Some(known) => known.was_seen = true,
                 None => findings.push(format!("{method} {path} {name}: {ours:?}, not {theirs:?}")),

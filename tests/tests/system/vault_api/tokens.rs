@@ -37,8 +37,10 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     let nodes = vault_api::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let at = cluster::leader(&[&nodes[0], &nodes[1]]);
-    let (node, secret) = (&nodes[at], vault_api::token(&nodes[at], "app", "reader", "shop-*"));
-    let (leader, follower) = (Client::of(node), Client::of(&nodes[1 - at]));
+    let node = &nodes[at];
+    let secret = vault_api::token(&nodes[at], "app", "reader", "shop-*");
+    let leader = Client::of(node);
+    let follower = Client::of(&nodes[1 - at]);
     let login = holding(&leader, &approle(&follower.with_token("stale"), "app", &secret));
     let first = holding(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
     let second = child(&first, json!({}));

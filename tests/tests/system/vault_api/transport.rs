@@ -32,7 +32,8 @@ fn read_counts(node: &Node, who: &str) -> Vec<u64> {
 fn token_replaces_the_rights_of_the_connection() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    let (app, root) = (reader(&node), Client::socket(&node));
+    let app = reader(&node);
+    let root = Client::socket(&node);
     node.secret("bank-db", b"other");
     let far = "access token create -qy far --role reader --names shop-* --from 192.0.2.0/24";
     let far = as_root(&node, far);
@@ -78,7 +79,8 @@ fn go_client_with_an_unrelated_certificate_uses_its_token() {
 fn only_a_valid_token_allows_a_large_body() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    let (admin, body) = (Client::admin(&node), json!({ "data": { "a": "x".repeat(400_000) } }));
+    let admin = Client::admin(&node);
+    let body = json!({ "data": { "a": "x".repeat(400_000) } });
     admin.post("secret/data/large", &body).expect(200);
     assert_eq!(admin.get("secret/data/large").data()["data"], body["data"]);
     admin.with_token("wrong").post("secret/data/large", &body).expect(403);
@@ -142,7 +144,8 @@ fn follower_never_checks_tokens_against_stale_state() {
     let mut daemons = cluster::form(&nodes);
     let leader = cluster::leader(&nodes.each_ref());
     let follower = (leader + 1) % 3;
-    let (app, daemon) = (reader(&nodes[follower]), daemons.remove(follower));
+    let app = reader(&nodes[follower]);
+    let daemon = daemons.remove(follower);
     let mut connection = app.connect().unwrap();
     connection.send("GET", PATH, b"").unwrap().expect(200);
 
@@ -190,7 +193,8 @@ fn unread_responses_count_against_their_identity() {
     // JSON escapes each of these bytes as six, so 23 responses exceed the quota.
     node.secret("shop-db", &vec![1; 500_000]);
     let request = |token: &str| {
-        let (mut stream, mut status) = (UnixStream::connect(node.socket()).unwrap(), [0; 12]);
+        let mut stream = UnixStream::connect(node.socket()).unwrap();
+        let mut status = [0; 12];
         write!(stream, "GET /v1/{PATH} HTTP/1.1\r\nX-Vault-Token: {token}\r\n\r\n").unwrap();
         stream.read_exact(&mut status).unwrap();
         (stream, String::from_utf8_lossy(&status[9..]).into_owned())

@@ -128,7 +128,8 @@ impl Renewer {
 
     /// Starts renewing the certificates of a task that was started or adopted.
     pub(crate) fn start(mut self, job: &Job, held: &[HeldCertificate], prober: Prober) -> Renewals {
-        let ((sender, updates), mut running) = (mpsc::channel(1), JoinSet::new());
+        let (sender, updates) = mpsc::channel(1);
+        let mut running = JoinSet::new();
         if !held.is_empty() {
             self.held = held.to_vec();
             running.spawn(self.run(Notifier::new(job, prober), sender));
@@ -163,7 +164,8 @@ impl Renewer {
             .map(|(slot, _)| &slot.notification)
             .chain(self.slots.iter().map(|slot| &slot.request));
         let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
-        let (task, known) = (self.task, self.assigned_revision);
+        let task = self.task;
+        let known = self.assigned_revision;
         let is_new = |work: &Arc<Work>| revision_of(work, task) > known;
         tokio::select! {
             biased;
@@ -187,7 +189,8 @@ impl Renewer {
         let due: Vec<_> =
             (0..self.held.len()).filter(|at| self.slots[*at].request.is_due()).collect();
         let responses = join_all(due.iter().map(|at| self.fetch(&self.slots[*at]))).await;
-        let (mut next, mut changed) = (self.held.clone(), Vec::new());
+        let mut next = self.held.clone();
+        let mut changed = Vec::new();
         for (at, response) in due.iter().zip(&responses) {
             if let Ok(fetched) = response
                 && next[*at].update(fetched, self.assigned_revision)

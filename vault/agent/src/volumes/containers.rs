@@ -94,7 +94,8 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
         user.id
     };
     let inspect = async || engine.inspect(&id).await.map_err(|error| chain(&error));
-    let (first, since) = (inspect().await?, Instant::now());
+    let first = inspect().await?;
+    let since = Instant::now();
     while Instant::now() < deadline {
         let now = inspect().await?;
         if now.state.status != "running" || now.state.started_at != first.state.started_at {
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn a_container_cannot_pose_as_another() {
-        let (own, other) = ("a".repeat(64), "b".repeat(64));
+        let own = "a".repeat(64);
+        let other = "b".repeat(64);
         for groups in [
             format!("0::/docker/{own}/{other}\n"),
             format!("0::/system.slice/docker-{own}.scope\n"),

@@ -146,7 +146,8 @@ pub fn refuse_inherited(kept: &mut Vec<SavedDescriptors>, supervisor: &Superviso
             "a systemd unit was waiting for a secret when cofferd was killed: start it again"
         );
         for stream in files.into_iter().map(net::UnixStream::from) {
-            let (key, supervisor) = (key.clone(), supervisor.clone());
+            let key = key.clone();
+            let supervisor = supervisor.clone();
             drop(PendingConnection { stream, key, supervisor, is_answered: false });
         }
     }
@@ -159,7 +160,8 @@ pub fn serve(
     volumes: Option<&Arc<Volumes>>,
     supervisor: &SupervisorClient,
 ) -> Option<ListenerGuard> {
-    let (volumes, path) = (Arc::clone(volumes?), run_dir.credentials_socket());
+    let volumes = Arc::clone(volumes?);
+    let path = run_dir.credentials_socket();
     let socket = listen(&path).inspect_err(|error| {
         tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
     });
@@ -253,8 +255,8 @@ impl Volumes {
             reader: format!("unit {}", asked.unit),
             ..source.open_of(file).ok_or_else(missing)?
         };
-        let (file, load) =
-            (file.clone(), Record { name: name.to_owned(), held, note: String::new() });
+        let file = file.clone();
+        let load = Record { name: name.to_owned(), held, note: String::new() };
         inner.ledger.loads.insert((asked.unit.clone(), asked.id.clone()), load);
         *inner.loads_counted.entry(asked.unit.clone()).or_default() += 1;
         Ok((open, file))

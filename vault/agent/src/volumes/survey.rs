@@ -85,7 +85,8 @@ impl Survey {
     /// Builds a container's ledger entry. If the container opted in to an action on rotation, it is
     /// assumed to use the versions it started with until it is signaled or restarted.
     fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
-        let (name, known) = (user.name.clone(), ledger.containers.get(key));
+        let name = user.name.clone();
+        let known = ledger.containers.get(key);
         let Some(details) = self.inspected.get(&user.id) else {
             return Record { name, ..known.cloned().unwrap_or_default() };
         };
@@ -161,7 +162,8 @@ impl Survey {
         inner: &Inner,
     ) -> TrackedConsumer {
         let shown = inner.ledger.shown.get(volume).map_or(&[][..], |shown| &shown.now);
-        let (user, details) = (self.containers.get(id), self.inspected.get(id));
+        let user = self.containers.get(id);
+        let details = self.inspected.get(id);
         let has_opted_in = !record.note.is_empty();
         let held = if has_opted_in { record.held.clone() } else { shown.to_vec() };
         let is_running = user.is_some_and(|user| user.state == "running");

@@ -75,7 +75,8 @@ pub(super) async fn revive(name: String) -> Result<(), String> {
 async fn run_job(verb: &str, name: String) -> Result<(), String> {
     let before = state(&name).await?.invocation;
     systemctl(&[verb, "--no-block"], vec![name.clone()]).await?;
-    let (deadline, mut started) = (Instant::now() + RESTART_TIMEOUT, None);
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    let mut started = None;
     while Instant::now() < deadline {
         let now = state(&name).await?;
         match &started {

@@ -207,7 +207,8 @@ impl Watcher {
         let next = found.iter().find(|one| one.volume == volume && wants_restart(one));
         let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
         tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
-        let (engine, id) = (self.volumes.engine.clone(), next.id.clone());
+        let engine = self.volumes.engine.clone();
+        let id = next.id.clone();
         let container = self.survey.containers.get(&id).cloned();
         self.begin(next.clone(), async move {
             match container {
@@ -222,9 +223,11 @@ impl Watcher {
     fn revive(&mut self, volume: String, failure: Record) {
         let Some((kind, name)) = failure.name.split_once(' ') else { return };
         let found = |kind, id: &str| {
-            let (name, held) = (name.to_owned(), failure.held.clone());
+            let name = name.to_owned();
+            let held = failure.held.clone();
             let consumer = Consumer { kind, name, held, on_rotation: OnRotation::Restart };
-            let (volume, id) = (volume.clone(), id.to_owned());
+            let volume = volume.clone();
+            let id = id.to_owned();
             TrackedConsumer { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
         };
         let is_it = |user: &&VolumeUser| {

@@ -87,7 +87,8 @@ impl WorkerAssignments {
         }
         if !given.has_more {
             received.forget_unused();
-            let (assignments, values) = (received.assignments.clone(), received.values.clone());
+            let assignments = received.assignments.clone();
+            let values = received.values.clone();
             let values = Values::Opened(values);
             self.works.send_replace(Arc::new(Work { assignments, values, is_synced: true }));
         }
@@ -141,7 +142,8 @@ mod tests {
     fn tasks_of_a_service_share_one_spec() {
         let mut received = ReceivedAssignments::default();
         let [one, other] = [1, 2].map(|slot| {
-            let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
+            let service = ServiceId::from_entropy([1; 17]);
+            let labels = Labels::default();
             received.share(Assignment {
                 spec: Some(Arc::default()),
                 facts: Some(Arc::new(Facts {

@@ -44,7 +44,8 @@ impl Files {
     /// Opens the log for appending after any existing records.
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
-        let (mut number, mut chain) = (0, CHAIN_START.to_owned());
+        let mut number = 0;
+        let mut chain = CHAIN_START.to_owned();
         for age in [1, 0] {
             let Ok(file) = File::open(path(directory, age)) else { continue };
             // Ignore a line that was truncated by a crash, and continue the chain from the last
@@ -71,7 +72,8 @@ impl Files {
         &mut self,
         records: impl Iterator<Item = (Timestamp, OpenDetails, u64)>,
     ) -> Vec<OpenLogEntry> {
-        let (mut lines, mut numbered) = (String::new(), Vec::new());
+        let mut lines = String::new();
+        let mut numbered = Vec::new();
         let before = (self.number, self.chain.clone());
         for (at, what, times) in records {
             self.number += 1;
@@ -174,7 +176,8 @@ pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
 }
 
 pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
-    let (mut first, mut last) = (0, 0);
+    let mut first = 0;
+    let mut last = 0;
     // The oldest line cannot be checked, because its predecessor has been deleted.
     let mut before: Option<String> = None;
     for age in (0..FILES_KEPT).rev() {

@@ -63,8 +63,9 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     // A client that is following the log needs only the last lines.
     let wanted = (part.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
     let start = if span.is_backwards { 0 } else { part.bytes.saturating_sub(wanted) };
-    let (text, matcher, from) =
-        (text(&part.file, start, part.bytes)?, Matcher::of(filter), page.next);
+    let text = text(&part.file, start, part.bytes)?;
+    let matcher = Matcher::of(filter);
+    let from = page.next;
     let is_due = |number| if span.is_backwards { number <= from } else { number >= from };
     // Filter on the raw text first, because parsing is much slower.
     let may_match = |line: &&str| {

@@ -48,7 +48,8 @@ impl ServiceLines {
     /// Returns true if the rate limits allow these opens to be logged now. Otherwise, holds them
     /// until `release` is called.
     pub(super) fn admit_or_hold(&mut self, at: Timestamp, what: OpenDetails, opens: u64) -> bool {
-        let (mut version, now_secs) = (what.version, at.secs());
+        let mut version = what.version;
+        let now_secs = at.secs();
         let source = Source { version: SEVERAL_VERSIONS, ..what.without_process() };
         if self.first_opens.has_tokens(now_secs) && self.remember(&source, version) {
             self.first_opens.take(1);
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn old_versions_are_forgotten() {
-        let (mut lines, source) = (ServiceLines::new(0), what(0, ""));
+        let mut lines = ServiceLines::new(0);
+        let source = what(0, "");
         assert!((1..1_000).all(|version| lines.remember(&source, version)));
         assert!(!lines.remember(&source, 900));
         assert_eq!(lines.written[&source].len(), WRITTEN_VERSIONS_MAX);

@@ -29,7 +29,8 @@ fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEn
 
 #[test]
 fn paging_covers_all_files_in_both_directions() {
-    let (folder, object) = (coffer_testkit::folder(), ObjectId::from_entropy([9; 17]));
+    let folder = coffer_testkit::folder();
+    let object = ObjectId::from_entropy([9; 17]);
     let mut written = Vec::new();
     for age in [2, 1, 0] {
         let mut files = Files::open(folder.path()).unwrap();
@@ -112,7 +113,10 @@ fn opens_from_many_processes_use_bounded_memory() {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn sustained_opens_do_not_evict_other_records() {
-    let (mut waiting, mut lines, mut times, mut written_at) = (OpenBuffer::default(), 0, 0, 0);
+    let mut waiting = OpenBuffer::default();
+    let mut lines = 0;
+    let mut times = 0;
+    let mut written_at = 0;
     for secs in 0..10_000_u64 {
         let at = Timestamp::from_nanos(secs * 1_000_000_000);
         // The service's tasks are short-lived and keep being replaced.
@@ -155,7 +159,9 @@ fn long_program_path_is_truncated() {
 #[test]
 fn record_delay_stays_bounded_under_frequent_rotation() {
     const SECS: u64 = 50_000;
-    let (mut waiting, mut lines, mut written) = (OpenBuffer::default(), 0, 0);
+    let mut waiting = OpenBuffer::default();
+    let mut lines = 0;
+    let mut written = 0;
     for secs in 1..=SECS {
         let at = Timestamp::from_nanos(secs * 1_000_000_000);
         for pid in [1, 2] {

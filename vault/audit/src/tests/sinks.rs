@@ -23,7 +23,8 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn stalled_sink_blocks_nothing_and_reports_missed_records() {
-    let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
+    let folder = coffer_testkit::folder();
+    let elsewhere = coffer_testkit::folder();
     let path = elsewhere.path().join("journal");
     let journal = UnixDatagram::bind(&path).unwrap();
     journal.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
@@ -40,7 +41,8 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
     audit.record_applied(large(Call::SecretsRead, 1..=800));
     audit.flush().unwrap();
     assert!(audit.sinks()[0].behind > 0);
-    let (mut taken, mut has_reported_gap) = (0, false);
+    let mut taken = 0;
+    let mut has_reported_gap = false;
     for line in std::iter::repeat_with(next).take_while(|line| line["Index"] != 800) {
         taken += u64::from(line["Log"] == "reads");
         has_reported_gap |= line["Missed"].is_string();
@@ -58,7 +60,8 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
 
 #[test]
 fn file_sink_resumes_and_its_removal_is_audited() {
-    let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
+    let folder = coffer_testkit::folder();
+    let elsewhere = coffer_testkit::folder();
     let path = elsewhere.path().join("audit.jsonl");
     for index in 1..=2 {
         let audit = with_sink(&folder, Some(Sink::File(path.clone())));

@@ -55,7 +55,8 @@ pub fn respond(
 ) -> Option<Vec<u8>> {
     // Responding to a response would let one forged packet start an endless loop between servers.
     let message = Message::from_slice(message).ok().filter(|it| !it.header().qr())?;
-    let (query, edns) = (message.sole_question().ok(), message.opt());
+    let query = message.sole_question().ok();
+    let edns = message.opt();
     let (code, mut records) = match parse(message).and_then(|query| resolve(&query, catalog)) {
         Ok(records) => (OptRcode::NOERROR, records),
         Err(code) => (code, Vec::new()),
@@ -183,7 +184,8 @@ fn push<'a>(
         Record::Soa => {
             // These are Consul's values. The last one keeps resolvers from caching a missing name.
             let [refresh, retry, expire, minimum] = [3_600, 600, 86_400, 0].map(Ttl::from_secs);
-            let (server, contact) = (name("ns.consul"), name("hostmaster.consul"));
+            let server = name("ns.consul");
+            let contact = name("hostmaster.consul");
             let soa = Soa::new(server, contact, Serial(1), refresh, retry, expire, minimum);
             section.push((owner, Ttl::ZERO, soa))
         }

@@ -40,7 +40,8 @@ pub(crate) async fn serve(request: ApiRequest, key: &str) -> Result<Response, Fa
         _ if key.is_empty() && !is_prefix => return Err(Failure::invalid("Missing key name")),
         Method::GET => return get(request, key, is_prefix).await,
         Method::PUT => {
-            let (flags, cas) = (request.number("flags")?.unwrap_or(0), request.number("cas")?);
+            let flags = request.number("flags")?.unwrap_or(0);
+            let cas = request.number("cas")?;
             let message = v1::ConsulPutRequest { key, value: request.body.into(), flags, cas };
             ConsulKvClient::new(request.channel).put(message).await?
         }
@@ -54,7 +55,8 @@ pub(crate) async fn serve(request: ApiRequest, key: &str) -> Result<Response, Fa
 }
 
 async fn get(request: ApiRequest, key: String, is_prefix: bool) -> Result<Response, Failure> {
-    let (is_raw, blocking) = (request.has("raw") && !is_prefix, request.blocking()?);
+    let is_raw = request.has("raw") && !is_prefix;
+    let blocking = request.blocking()?;
     let call = request.read_call(v1::ConsulGetRequest { key, is_prefix, blocking });
     let v1::ConsulGetResponse { mut entries, index } =
         ConsulKvClient::new(request.channel).get(call).await?.into_inner();
@@ -69,7 +71,8 @@ async fn get(request: ApiRequest, key: String, is_prefix: bool) -> Result<Respon
 async fn list(request: ApiRequest, prefix: String) -> Result<Response, Failure> {
     // Consul also accepts its original misspelling.
     let separator = request.param("separator").or_else(|| request.param("seperator"));
-    let (separator, blocking) = (separator.unwrap_or_default().to_owned(), request.blocking()?);
+    let separator = separator.unwrap_or_default().to_owned();
+    let blocking = request.blocking()?;
     let is_root = prefix.is_empty();
     let call = request.read_call(v1::ConsulListRequest { prefix, separator, blocking });
     let v1::ConsulListResponse { keys, index } =

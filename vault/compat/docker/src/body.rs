@@ -35,7 +35,9 @@ pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError>
 /// Returns an upper bound on the number of values in a JSON text. A parsed value can take about 30
 /// times as much memory as its text.
 fn values_in(text: &[u8]) -> usize {
-    let (mut count, mut is_text, mut is_escaped) = (1_usize, false, false);
+    let mut count = 1_usize;
+    let mut is_text = false;
+    let mut is_escaped = false;
     for byte in text {
         match byte {
             _ if is_escaped => is_escaped = false,

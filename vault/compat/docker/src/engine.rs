@@ -50,7 +50,8 @@ impl Engine {
 
     /// Sends a GET request to the engine and parses the JSON response.
     pub(crate) async fn get_json(&self, path: &str) -> Result<Value, HttpError> {
-        let (local, body) = (Local::at(self.socket.clone()), (JSON, String::new()));
+        let local = Local::at(self.socket.clone());
+        let body = (JSON, String::new());
         let bytes = local.answer(Method::GET, path, body, DEADLINE).await;
         serde_json::from_slice(&bytes.map_err(|error| broken(&error))?)
             .map_err(|error| broken(&error))
@@ -74,7 +75,8 @@ impl Engine {
         tokio::spawn(async move {
             // There is nothing to relay if either side has disconnected.
             let (Ok(client), Ok(engine)) = tokio::join!(client, engine) else { return };
-            let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
+            let mut client = TokioIo::new(client);
+            let mut engine = TokioIo::new(engine);
             if let Err(error) = copy_bidirectional(&mut client, &mut engine).await {
                 tracing::debug!(%error, "a terminal connection failed");
             }

@@ -97,7 +97,8 @@ fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
 }
 
 async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, HttpError> {
-    let (since, until) = (time::parse(query.text("since"))?, time::parse(query.text("until"))?);
+    let since = time::parse(query.text("since"))?;
+    let until = time::parse(query.text("until"))?;
     // With `since`, replay the past events that are still retained.
     let after = since.map(|_| 0);
     let request = v1::WatchEventsRequest { after, only_past: false, until };

@@ -95,7 +95,8 @@ pub async fn serve(
 ) {
     let (connection, flushes) = flush::watch(connection);
     let service = service_fn(move |request: Request<_>| {
-        let (backend, flushes) = (backend.clone(), flushes.clone());
+        let backend = backend.clone();
+        let flushes = flushes.clone();
         // Only a GET request activates a pending unlock key. A HEAD response has no body, so the
         // client would not receive the key.
         let is_get = request.method() == Method::GET;

@@ -90,7 +90,8 @@ pub(crate) async fn update(
         return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
     given.only(&["Labels", "Role", "Availability"])?;
-    let (role, labels) = (role_from(&given.text("Role")?)?, given.labels("Labels")?);
+    let role = role_from(&given.text("Role")?)?;
+    let labels = given.labels("Labels")?;
     let availability = availability_from(&given.text("Availability")?)?;
     let node = find(backend, reference).await?;
     let request = v1::UpdateNodeRequest {

@@ -29,7 +29,8 @@ impl RootChange {
         settings: &v1::SwarmSettings,
         root: &v1::RootStatusResponse,
     ) -> Result<Option<Self>, HttpError> {
-        let (certificate, key) = (given.text("SigningCACert")?, given.text("SigningCAKey")?);
+        let certificate = given.text("SigningCACert")?;
+        let key = given.text("SigningCAKey")?;
         let is_brought = !certificate.is_empty() || !key.is_empty();
         let signer = if is_brought { &certificate } else { &root.certificate };
         let external = external_cas(given, signer)?;

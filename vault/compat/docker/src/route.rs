@@ -107,7 +107,8 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let body =
         if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
     let registry_auth = credentials::from_headers(&head.headers)?;
-    let (owned, (sender, handle)) = (backend.clone(), oneshot::channel());
+    let owned = backend.clone();
+    let (sender, handle) = oneshot::channel();
     (backend.protect)(Box::pin(async move {
         let _reserved = reserved;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();

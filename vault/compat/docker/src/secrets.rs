@@ -87,7 +87,8 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     })?;
     let backend = backend.clone();
     let rest = stream::try_unfold(next, move |next| {
-        let (backend, filters) = (backend.clone(), filters.clone());
+        let backend = backend.clone();
+        let filters = filters.clone();
         async move {
             let Some(after) = next else { return Ok(None) };
             page(&backend, class, &filters, after).await.map(Some)

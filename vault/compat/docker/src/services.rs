@@ -27,7 +27,8 @@ const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 pub(crate) async fn all(
     backend: &Backend,
 ) -> Result<BoxStream<'static, Result<Service, HttpError>>, HttpError> {
-    let (first, backend) = (page(backend, String::new()).await?, backend.clone());
+    let first = page(backend, String::new()).await?;
+    let backend = backend.clone();
     let next = Some(first.next).filter(|next| !next.is_empty());
     let rest = stream::try_unfold(next, move |next| {
         let backend = backend.clone();

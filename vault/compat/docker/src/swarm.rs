@@ -338,7 +338,8 @@ mod tests {
     #[test]
     fn update_lists_requested_changes_and_rejects_contradictions() {
         let spec = |body: Value| json!({ "EncryptionConfig": body });
-        let (on, off) = (json!({ "AutoLockManagers": true }), json!({ "AutoLockManagers": false }));
+        let on = json!({ "AutoLockManagers": true });
+        let off = json!({ "AutoLockManagers": false });
         let key = "rotateManagerUnlockKey=true";
         let tokens = "rotateWorkerToken=true&rotateManagerToken=1";
         for (given, shown, query, expected) in [

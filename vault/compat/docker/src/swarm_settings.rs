@@ -57,7 +57,8 @@ pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
 /// Parses the settings in a spec, rejecting unsupported ones.
 pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError> {
     refuse_fixed(spec)?;
-    let (orchestration, authority) = (spec.object("Orchestration")?, spec.object("CAConfig")?);
+    let orchestration = spec.object("Orchestration")?;
+    let authority = spec.object("CAConfig")?;
     let history = "TaskHistoryRetentionLimit";
     orchestration.only(&[history])?;
     authority.only(&[

@@ -50,8 +50,10 @@ async fn all(
 ) -> Result<(Vec<v1::Task>, ServiceSummaries), HttpError> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = rpc(calls::services(&backend.calls).tasks(request)).await?.tasks;
-    let (mut services, mut outlines) = (services::all(backend).await?, ServiceSummaries::new());
-    let (mut networks, mut bytes) = (BTreeMap::new(), 0_u64);
+    let mut services = services::all(backend).await?;
+    let mut outlines = ServiceSummaries::new();
+    let mut networks = BTreeMap::new();
+    let mut bytes = 0_u64;
     while let Some(service) = services.try_next().await? {
         tasks.extend(placeholder_tasks(&service, &tasks));
         let Service { id, spec, job, .. } = service;

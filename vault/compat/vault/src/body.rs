@@ -28,7 +28,8 @@ struct Scanner {
 /// Reads a body, and stops at the first chunk that exceeds a limit.
 pub(crate) async fn read(body: Body, is_public: bool) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let limit = if is_public { PUBLIC_BYTES_MAX } else { BODY_BYTES_MAX };
-    let (mut bytes, mut scanner) = (Zeroizing::new(Vec::new()), Scanner::default());
+    let mut bytes = Zeroizing::new(Vec::new());
+    let mut scanner = Scanner::default();
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.map_err(|_| Failure::invalid("the request body is incomplete"))?;

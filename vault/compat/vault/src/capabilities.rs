@@ -39,10 +39,13 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
 }
 
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {
-    let (route, mut list) = (Route::of(path), Vec::new());
+    let route = Route::of(path);
+    let mut list = Vec::new();
     let (kind, name, verbs) = rights(route).unwrap_or_default();
     for (verb, words) in verbs {
-        let (verb, kind, name) = ((*verb).to_owned(), kind.to_owned(), name.clone());
+        let verb = (*verb).to_owned();
+        let kind = kind.to_owned();
+        let name = name.clone();
         let call = v1::CanIRequest { verb, kind, name, subject: String::new() };
         let reply = AccessClient::new(channel.clone()).can_i(call).await;
         if reply.map(|reply| reply.get_ref().allowed).or_else(false_if_refused)? {

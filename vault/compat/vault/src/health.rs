@@ -64,7 +64,8 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
     }
     let reply = PublicClient::new(request.channel).health(v1::PublicHealthRequest {}).await;
     let role = reply.as_ref().err().and_then(node_role);
-    let (initialized, sealed) = (role != Some("none"), matches!(role, Some("none" | "locked")));
+    let initialized = role != Some("none");
+    let sealed = matches!(role, Some("none" | "locked"));
     let v1::PublicHealth { cluster_id, has_leader } =
         if sealed { v1::PublicHealth::default() } else { reply?.into_inner() };
     let server = Server {

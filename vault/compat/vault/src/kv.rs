@@ -91,7 +91,8 @@ async fn read(
     let call = v1::KvGetRequest { path, version };
     let v1::KvValue { version, data, labels, refresh_secs } =
         KvClient::new(request.channel).get(call).await?.into_inner();
-    let (text, (status, metadata)) = (Zeroizing::new(data), describe(version, labels));
+    let text = Zeroizing::new(data);
+    let (status, metadata) = describe(version, labels);
     let data = status.is_success().then(|| serde_json::from_slice(&text)).transpose();
     let data = data.map_err(|_| Status::internal("the stored value is not valid JSON"))?;
     if is_subkeys {

@@ -57,7 +57,8 @@ pub(crate) async fn sign(mut request: ApiRequest, role: &str) -> Result<Response
     request.require(Operation::Write)?;
     let csr = request.body.take::<String>("csr")?.filter(|csr| !csr.is_empty());
     let csr = csr.ok_or_else(|| Failure::invalid("\"csr\" is empty"))?;
-    let (mut names, mut warning) = (parse_names(&mut request.body)?, None);
+    let mut names = parse_names(&mut request.body)?;
+    let mut warning = None;
     let has_names = || Csr::parse(csr.as_bytes()).and_then(|csr| csr.names()) != Ok(Vec::new());
     if !names.is_empty() && has_names() {
         names.clear();

@@ -33,7 +33,8 @@ fn only_logins_status_and_ca_files_are_public() {
 
 #[test]
 fn both_token_headers_are_removed() {
-    let (own, standard) = (HeaderName::from_static("x-vault-token"), AUTHORIZATION);
+    let own = HeaderName::from_static("x-vault-token");
+    let standard = AUTHORIZATION;
     for (first, second, expected) in [
         ("a", "Bearer b", Some("a")),
         ("", "bearer b", Some("b")),
@@ -76,7 +77,8 @@ fn parameters_are_loosely_typed() {
 #[test]
 fn lists_and_forms_are_bounded() {
     for (count, fits) in [(1_000, true), (1_001, false)] {
-        let (list, form) = (vec!["1"; count].join(","), vec!["a=1"; count].join("&"));
+        let list = vec!["1"; count].join(",");
+        let form = vec!["a=1"; count].join("&");
         assert_eq!(param::<Vec<i64>>(&format!(r#"{{"a":[{list}]}}"#)).is_some(), fits);
         assert_eq!(param::<Vec<i64>>(&format!("a={list}")).is_some(), fits);
         assert_eq!(param::<String>(&form).is_some(), fits);

@@ -72,7 +72,8 @@ impl Policy {
         wanted: &RequestedGrant,
         now: Timestamp,
     ) -> Result<Self, AccessRefusal> {
-        let (mut next, binding) = (self.clone(), wanted.binding(now));
+        let mut next = self.clone();
+        let binding = wanted.binding(now);
         if !self.outlasts(&binding) {
             next.grant(&binding, now)?;
         }
@@ -120,7 +121,8 @@ impl Policy {
         };
         let mut seen = self.requests_for(rights, None, now);
         let wanted = &seen.find(|one| one.id == *id).ok_or_else(|| no_request(*id))?.wanted;
-        let (subject, is_requester) = (&wanted.subject, own == Some(&wanted.subject));
+        let subject = &wanted.subject;
+        let is_requester = own == Some(&wanted.subject);
         match decision.verdict {
             _ if decision.by.as_ref() != own => {
                 denied("you cannot decide on behalf of another identity")
@@ -193,7 +195,8 @@ impl Policy {
         if self.requests.contains_key(&id) {
             return invalid(format!("request {id} already exists and cannot be changed"));
         }
-        let (wanted, until) = (wanted.clone(), now.plus(ACCESS_REQUEST_NS));
+        let wanted = wanted.clone();
+        let until = now.plus(ACCESS_REQUEST_NS);
         self.put_request(AccessRequest { id, requester, wanted, until, decision: None });
         Ok(())
     }

@@ -43,7 +43,8 @@ impl Policy {
     /// the earlier changes produce. For example, adding a group member requires the rights that the
     /// group has at that point in the batch.
     pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
-        let (mut policy, mut needs) = (self.clone(), Vec::new());
+        let mut policy = self.clone();
+        let mut needs = Vec::new();
         for step in &batch.steps {
             needs.extend(policy.needs_in_batch(step, now));
             // Stop at the first error, because it will cause the whole batch to be rejected.

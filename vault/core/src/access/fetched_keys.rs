@@ -138,7 +138,8 @@ mod tests {
             ("public, max-age=3600", 3_600),
             ("max-age=99999999", 86_400),
         ] {
-            let (keys, end) = (fetched(said), NOW + secs);
+            let keys = fetched(said);
+            let end = NOW + secs;
             assert!(keys.is_fresh(end - 1) && !keys.is_fresh(end), "{said}");
             assert!(keys.usable(end + 86_399).is_some() && keys.usable(end + 86_400).is_none());
         }

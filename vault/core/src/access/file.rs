@@ -83,7 +83,8 @@ impl PolicyFile {
     /// Parses a policy file. Any line that mentions an identity or group also declares it, except
     /// for a `grant` line.
     pub fn parse(text: &str) -> Result<Self, LineError> {
-        let (mut file, mut bytes) = (Self::default(), 0_usize);
+        let mut file = Self::default();
+        let mut bytes = 0_usize;
         for (line, text) in (1..).zip(text.split_inclusive('\n')) {
             bytes = bytes.saturating_add(text.len());
             let read = if bytes > POLICY_FILE_BYTES_MAX {
@@ -127,8 +128,8 @@ impl PolicyFile {
                 self.declare(Fact::Group(group), lasting)
             }
             ["grant", name, role, names, end @ ..] => {
-                let (role, names) =
-                    (stringify_error(Role::parse(role))?, stringify_error(Names::parse(names))?);
+                let role = stringify_error(Role::parse(role))?;
+                let names = stringify_error(Names::parse(names))?;
                 self.declare(
                     Fact::Grant(subject(name)?, role, names),
                     Declaration { line, until: parse_expiry(end)? },
@@ -154,17 +155,19 @@ impl PolicyFile {
                     user.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
                 let (host, uid) =
                     user.ok_or("expected a manager and a user ID, as in host-1:1000")?;
-                let (name, host) = (subject(name)?, host.to_owned());
+                let name = subject(name)?;
+                let host = host.to_owned();
                 self.users.push(UserLine { line, name, host, uid });
                 Ok(())
             }
             [word @ ("can" | "cannot"), name, verb, object] => {
-                let (verb, (kind, names)) =
-                    (stringify_error(Verb::parse(verb))?, parse_object(object)?);
+                let verb = stringify_error(Verb::parse(verb))?;
+                let (kind, names) = parse_object(object)?;
                 if !Role::Admin.has(verb, kind) {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }
-                let (can, subject) = (*word == "can", subject(name)?);
+                let can = *word == "can";
+                let subject = subject(name)?;
                 self.claims.push(Claim { line, can, subject, verb, kind, names });
                 Ok(())
             }

@@ -18,7 +18,8 @@ impl Policy {
         to: &SecretName,
         now: Timestamp,
     ) -> BTreeMap<Vec<Verb>, Vec<SubjectName>> {
-        let (before, after) = (self.expiries(from), self.expiries(to));
+        let before = self.expiries(from);
+        let after = self.expiries(to);
         let mut gains = BTreeMap::<_, Vec<_>>::new();
         let groups = SubjectName::built_in().into_iter().chain(self.provider_groups().cloned());
         for subject in groups.chain(self.identities().map(|identity| identity.name.clone())) {

@@ -144,7 +144,8 @@ impl JwtLogin {
 
     fn rules(&self, kind: IssuerKind) -> Vec<(bool, &'static str)> {
         let value = |name: &str| self.claim(name);
-        let (has, is_true) = (|name| value(name).is_some(), |name| value(name) == Some("true"));
+        let has = |name| value(name).is_some();
+        let is_true = |name| value(name) == Some("true");
         let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
         let is_whole_ref = |name| value(name).is_none_or(|path| path.starts_with("refs/"));
         match kind {

@@ -102,8 +102,14 @@ pub struct IdentityChange {
 impl IdentityChange {
     /// Creates an empty change.
     pub fn of(name: SubjectName, id: ObjectId) -> Self {
-        let (invite, grant, is_suspended, until) = (None, None, None, None);
-        let (add_login, remove_login, add_token, remove_token) = (None, None, None, None);
+        let invite = None;
+        let grant = None;
+        let is_suspended = None;
+        let until = None;
+        let add_login = None;
+        let remove_login = None;
+        let add_token = None;
+        let remove_token = None;
         Self {
             name,
             id,

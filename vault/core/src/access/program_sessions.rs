@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn full_table_evicts_oldest_session_of_busiest_identity() {
         let [quiet, busy] = ["quiet", "busy"].map(|name| SubjectName::parse(name).unwrap());
-        let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
+        let mut sessions = ProgramSessions::default();
+        let key = |n| KeyDigest::from_bytes([n; 32]);
         let mut log_in = |name: &SubjectName, n: u8, now| {
             let until = Timestamp::from_nanos(100 + u64::from(n));
             sessions.make_room(4, Timestamp::from_nanos(now));
@@ -142,8 +143,10 @@ mod tests {
 
     #[test]
     fn long_lived_orphan_is_evicted_before_fresh_and_renewed_logins() {
-        let (name, at) = (SubjectName::parse("ci").unwrap(), Timestamp::from_nanos);
-        let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
+        let name = SubjectName::parse("ci").unwrap();
+        let at = Timestamp::from_nanos;
+        let mut sessions = ProgramSessions::default();
+        let key = |n| KeyDigest::from_bytes([n; 32]);
         for (n, parent, renewed, until) in
             [(1, None, 4, 14), (2, Some(key(9)), 2, 122), (3, None, 3, 13)]
         {

@@ -264,7 +264,8 @@ impl Rights {
             return Ok(());
         }
         self.require_login()?;
-        let (RequiredRight { verb, kind, name, id, why, .. }, caller) = (need, self.caller());
+        let RequiredRight { verb, kind, name, id, why, .. } = need;
+        let caller = self.caller();
         if let Some(why) = why {
             return Err(RefusalKind::Denied.because(format!("{caller} may not {why}")));
         }

@@ -154,7 +154,10 @@ impl Policy {
         request: &JwtRequest<'_>,
         now: Timestamp,
     ) -> Result<JwtEntry, AccessRefusal> {
-        let (session, groups, code, newcomer) = (request.session, Vec::new(), None, None);
+        let session = request.session;
+        let groups = Vec::new();
+        let code = None;
+        let newcomer = None;
         let Some(client) = &issuer.client else {
             let login = self.login_met_by(issuer, claims, request.wanted)?;
             return Ok(JwtEntry { session, login, groups, code, newcomer });
@@ -244,7 +247,8 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         let JwtEntry { session: key, login, groups, code, .. } = entry;
         self.issuer(login.issuer()).ok_or_else(|| no_issuer(login.issuer()))?;
-        let (key, by) = (*key, SessionOrigin::Jwt(login.clone()));
+        let key = *key;
+        let by = SessionOrigin::Jwt(login.clone());
         if !self.is_for_people(login.issuer()) {
             let identity = self.identity_for_jwt(entry, now)?;
             // Renewals cannot extend the session, because nothing shows that the job is still

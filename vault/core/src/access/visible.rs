@@ -130,7 +130,8 @@ impl Rights {
         for (_, trouble) in &mut facts.rotations {
             trouble.reason = self.reason_of(trouble).to_owned();
         }
-        let (services, delivery) = (&mut facts.services, &mut facts.delivery);
+        let services = &mut facts.services;
+        let delivery = &mut facts.delivery;
         let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
         for names in [&mut services.crashing, &mut services.short].into_iter().chain(of_delivery) {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));

@@ -115,7 +115,8 @@ impl Acme {
     }
 
     pub fn put_account(&mut self, account: Account) -> Arc<Account> {
-        let (id, account) = (account.id, Arc::new(account));
+        let id = account.id;
+        let account = Arc::new(account);
         match self.accounts.insert(id, Arc::clone(&account)) {
             Some(old) => self.unindex(&old),
             None => self.charge(id, |used| used.saturating_add(ACCOUNT_BYTES)),
@@ -126,7 +127,9 @@ impl Acme {
     }
 
     pub fn put_order(&mut self, order: Order) -> Arc<Order> {
-        let (account, id, order) = (order.account, order.id, Arc::new(order));
+        let account = order.account;
+        let id = order.id;
+        let order = Arc::new(order);
         self.remove_order(account, id);
         self.charge(account, |used| used.saturating_add(memory_bytes(&order)));
         self.expiries.insert((order.expiry_secs, account, Some(id)));

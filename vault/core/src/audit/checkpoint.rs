@@ -36,8 +36,8 @@ impl Checkpoint {
             let Head { number, digest } = log.of(&self.heads);
             format!("{}:{number}:{}", log.name(), HEXLOWER.encode(digest))
         });
-        let (heads, public) =
-            (heads.join(" "), HEXLOWER.encode(&ed25519::public_key(key.expose())?));
+        let heads = heads.join(" ");
+        let public = HEXLOWER.encode(&ed25519::public_key(key.expose())?);
         let text =
             format!("{PREFIX} {} {} {} {heads} {public}", self.cluster, self.node, self.at.secs());
         Some(format!("{text} {}", HEXLOWER.encode(&ed25519::sign(key.expose(), text.as_bytes())?)))

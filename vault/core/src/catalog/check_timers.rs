@@ -67,12 +67,14 @@ impl CheckTimers {
 
     /// Returns the changes that the state does not reflect yet, if there are any.
     pub fn report(&mut self, state: &State, now: Timestamp, now_ms: u64) -> Option<CheckReport> {
-        let (all, now_secs) = (state.registrations(), now_ms / 1_000);
+        let all = state.registrations();
+        let now_secs = now_ms / 1_000;
         self.timers.retain(|(serial, _), _| all.get(*serial).is_some());
         self.reports.retain(|_, bucket| !bucket.is_full(now_secs));
         let mut report = CheckReport::default();
         for owner in all.owners() {
-            let (rights, mut changed) = (owner.rights(state.policy(), now), Vec::new());
+            let rights = owner.rights(state.policy(), now);
+            let mut changed = Vec::new();
             for one in all.of_owner(owner.id) {
                 let is_allowed =
                     rights.may(Verb::Register, Kind::Service, one.spec.service.as_str());

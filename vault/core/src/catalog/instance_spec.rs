@@ -159,7 +159,8 @@ impl Probe {
         agent: IpAddr,
         reserved_ports: &BTreeSet<u16>,
     ) -> Result<(), InstanceError> {
-        let (ip, port) = (self.addr.ip(), self.addr.port());
+        let ip = self.addr.ip();
+        let port = self.addr.port();
         if is_reserved(ip) || is_reserved(agent) {
             return Err(InstanceError::ReservedAddress);
         }

@@ -287,7 +287,8 @@ mod tests {
 
     #[test]
     fn partial_update_keeps_unset_fields() {
-        let (before, none) = (Some(schedule(3_600)), ScheduleChange::default);
+        let before = Some(schedule(3_600));
+        let none = ScheduleChange::default;
         let first = ScheduleChange {
             every_secs: Some(60),
             recipients: vec!["age1x".into()],

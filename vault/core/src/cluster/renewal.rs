@@ -36,7 +36,8 @@ mod tests {
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn renewals_are_rate_limited_per_node() {
-        let (mut renewals, node) = (Renewals::default(), |n| NodeId::from_entropy([n; 17]));
+        let mut renewals = Renewals::default();
+        let node = |n| NodeId::from_entropy([n; 17]);
         let mut given = 0;
         while renewals.may(node(1), 100) {
             renewals.count(node(1), 100);

@@ -135,7 +135,8 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
 
 pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning>) {
     for record in &membership_view.records {
-        let (name, id) = (&record.name, record.id);
+        let name = &record.name;
+        let id = record.id;
         if let Some(obstacle) = membership_view.role_obstacle(record) {
             let (change, undo) = match record.seat.demotion {
                 Some(_) => ("demotion", "promote"),

@@ -73,7 +73,8 @@ fn never_made() -> Backups {
 }
 
 fn just_failed() -> Backups {
-    let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::default());
+    let node = NodeId::from_entropy([1; 17]);
+    let at = Timestamp::default();
     let failed = FailedBackup { node, at, reason: "no room".into(), consecutive: 1 };
     Backups { failed: Some(failed), ..Backups::default() }
 }

@@ -158,7 +158,8 @@ impl Timeline {
     /// Adds the certificates that are held outside the cluster. As in the warnings, a later
     /// certificate for the same names counts as a renewal.
     fn add_issued(&mut self, state: &State, rights: &Rights) {
-        let (mut acme, mut by_hand) = (BTreeMap::new(), BTreeMap::new());
+        let mut acme = BTreeMap::new();
+        let mut by_hand = BTreeMap::new();
         for record in state.workload().records.after(None) {
             let latest = match record.request.holder {
                 Holder::Acme { .. } => &mut acme,

@@ -36,7 +36,9 @@ impl UnlockKey {
             return Err(KeyTextError);
         }
         let mut key = Box::new(Zeroizing::new([0; KEY_BYTES]));
-        let (mut pending, mut bits, mut out) = (0_u32, 0_u32, key.iter_mut());
+        let mut pending = 0_u32;
+        let mut bits = 0_u32;
+        let mut out = key.iter_mut();
         for digit in digits {
             pending = (pending << 6) | value_of(*digit).ok_or(KeyTextError)?;
             bits = bits.saturating_add(6);
@@ -59,7 +61,8 @@ impl UnlockKey {
         // Allocate the full size up front, because reallocating would leave copies behind.
         let mut text = Zeroizing::new(String::with_capacity(64));
         text.push_str("SWMKEY-1-");
-        let (mut pending, mut bits) = (0_u32, 0_u32);
+        let mut pending = 0_u32;
+        let mut bits = 0_u32;
         for byte in self.0.iter() {
             pending = (pending << 8) | u32::from(*byte);
             bits = bits.saturating_add(8);
@@ -90,7 +93,8 @@ impl UnlockKey {
 
 /// Decodes a base64 digit in constant time by always scanning the whole alphabet.
 fn value_of(digit: u8) -> Option<u32> {
-    let (mut value, mut is_known) = (0, 0);
+    let mut value = 0;
+    let mut is_known = 0;
     for (known, number) in ALPHABET.iter().zip(0_u32..) {
         let same = u32::from(black_box(*known == digit));
         value |= number & 0_u32.wrapping_sub(same);
@@ -135,8 +139,10 @@ mod tests {
     fn malformed_keys_all_give_the_same_error() {
         let key = UnlockKey::new(&[7; 32]).to_text();
         let huge = "A".repeat(10 << 20);
-        let (short, long) = (key.trim_end_matches('c'), format!("{}A", key.as_str()));
-        let (padded, lower) = (format!("{}=", key.as_str()), key.to_lowercase());
+        let short = key.trim_end_matches('c');
+        let long = format!("{}A", key.as_str());
+        let padded = format!("{}=", key.as_str());
+        let lower = key.to_lowercase();
         // Build a non-canonical encoding of the same bytes. It is invalid because its last two bits
         // are not zero.
         let loose = key.replace("Bwc", "Bwd");

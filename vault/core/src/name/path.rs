@@ -60,7 +60,8 @@ mod tests {
     // Covers case 1 in docs/attacks.md.
     #[test]
     fn invalid_paths_are_refused_not_normalized() {
-        let (longest, widest) = ("a/".repeat(511) + "aa", format!("a/{}", "b".repeat(255)));
+        let longest = "a/".repeat(511) + "aa";
+        let widest = format!("a/{}", "b".repeat(255));
         for good in ["a/b", "A/.b/c..", "a/b c@d:e+f=g,h~", "\u{e4}/sys", &longest, &widest] {
             assert_eq!(SecretName::parse(good).unwrap().as_str(), good);
         }

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn number_of_node_addresses_is_bounded() {
-        let (mut known, last) = (known(), u32::try_from(NODES_MAX).unwrap() + 99);
+        let mut known = known();
+        let last = u32::try_from(NODES_MAX).unwrap() + 99;
         (100..=last).for_each(|n| known.prove(address(n)));
         (100..=last).for_each(|n| known.prove(address(n)));
         let rank = |n| known.origin(address(n), Route::Direct).rank;

@@ -50,7 +50,8 @@ pub fn counted_as(subuid: &str, uid: u32) -> u32 {
     let first = |line: &str| {
         let (rest, count) = line.rsplit_once(':')?;
         let (_, first) = rest.rsplit_once(':')?;
-        let (first, count) = (first.parse::<u32>().ok()?, count.trim().parse::<u32>().ok()?);
+        let first = first.parse::<u32>().ok()?;
+        let count = count.trim().parse::<u32>().ok()?;
         (first..first.saturating_add(count)).contains(&uid).then_some(first)
     };
     subuid.lines().find_map(first).unwrap_or(uid)

@@ -15,7 +15,8 @@ pub fn conflicting_inodes(table: &str, wanted: SocketAddr) -> Vec<&str> {
         let mut fields = str::split_whitespace(line);
         // The columns are the entry number, local address, remote address and state, followed by
         // queues, timers and the owner.
-        let (own, state) = (fields.nth(1)?, fields.nth(1)?);
+        let own = fields.nth(1)?;
+        let state = fields.nth(1)?;
         let inode = fields.nth(5)?;
         let own = address(own).filter(|_| state == LISTEN_STATE)?;
         let is_everywhere = own.ip().is_unspecified() || wanted.ip().is_unspecified();

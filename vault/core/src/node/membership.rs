@@ -161,7 +161,8 @@ impl MembershipView {
 
     fn upkeep_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
-        let (member, seat) = (self.member(record.raft_id)?, &record.seat);
+        let member = self.member(record.raft_id)?;
+        let seat = &record.seat;
         if member.addr != record.addr || member.keys != seat.keys() {
             return Some(MembershipStep::UpdateMember(record.clone()));
         }

@@ -82,7 +82,8 @@ pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
     if !service.spec.is_global() {
         return service.spec.replicas;
     }
-    let (spec, now) = (Some(&service.spec), state.clock());
+    let spec = Some(&service.spec);
+    let now = state.clock();
     let takes = |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
     u64::try_from(state.nodes().filter(takes).count()).unwrap_or(u64::MAX)
 }
@@ -141,7 +142,8 @@ impl Obstacle {
 /// Returns why no node can accept another task of a service, or `None` if one can or the service
 /// has all its tasks.
 pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
-    let (spec, now) = (Some(&service.spec), state.clock());
+    let spec = Some(&service.spec);
+    let now = state.clock();
     let taken = if has_claim(&service.spec.task) {
         Reservations::of(state)
     } else {

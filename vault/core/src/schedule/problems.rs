@@ -59,7 +59,8 @@ struct DesiredSlot<'a> {
 }
 
 fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<DesiredSlot<'a>> {
-    let (spec, changed) = (&service.spec, service.meta.updated_at);
+    let spec = &service.spec;
+    let changed = service.meta.updated_at;
     let slot = |since| DesiredSlot { service, since, tasks: Vec::new() };
     let mut slots: BTreeMap<(u64, Option<NodeId>), DesiredSlot<'a>> = if spec.is_global() {
         let nodes = state.nodes();
@@ -109,7 +110,8 @@ impl DesiredSlot<'_> {
     }
 
     fn is_empty_for_long(&self, state: &State, now: Timestamp) -> bool {
-        let (mut since, mut timeout_ns) = (self.since, TASK_MISSING_NS);
+        let mut since = self.since;
+        let mut timeout_ns = TASK_MISSING_NS;
         for task in &self.tasks {
             let node = state.node(task.node);
             let is_heard = node.is_some_and(|node| node.status == NodeStatus::Ready);

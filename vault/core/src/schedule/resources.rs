@@ -71,7 +71,8 @@ impl Reservations {
         let is_short = |has: u64, taken: u64, wanted: u64| {
             has > 0 && wanted > 0 && taken.saturating_add(wanted) > has
         };
-        let (machine, reserved) = (&node.machine, &claim.reserved);
+        let machine = &node.machine;
+        let reserved = &claim.reserved;
         if is_short(machine.nano_cpus, share.nano_cpus, reserved.nano_cpus)
             || is_short(machine.memory_bytes, share.memory_bytes, reserved.memory_bytes)
         {
@@ -99,7 +100,8 @@ mod tests {
             let spec = with(image(), |task| {
                 let options = &mut task.image.as_mut().unwrap().options;
                 options.reserved = Reserved { nano_cpus, memory_bytes };
-                let (protocol, target) = (Protocol::Tcp, 1);
+                let protocol = Protocol::Tcp;
+                let target = 1;
                 options.ports = vec![Port { protocol, target, published: port, is_mesh: false }];
             });
             spec.task

@@ -58,7 +58,8 @@ impl Bench {
         bench.apply(0, crate::state::tests::create_cluster());
         let first = Node::clone(bench.state.nodes().next().unwrap());
         for n in 1..nodes {
-            let (id, hostname) = (node_id(n), format!("host-{n}"));
+            let id = node_id(n);
+            let hostname = format!("host-{n}");
             let node = Node { id, hostname, pins: vec![KeyPin([n + 1; 32])], ..first.clone() };
             bench.apply(0, Action::Node(NodeAction::Admit(Box::new(node))));
         }
@@ -201,13 +202,17 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let mut bench = Bench::with(1, spec("other"));
         bench.apply(0, crate::state::tests::create_secret(5, "a"));
         let first = Node::clone(bench.state.nodes().next().unwrap());
-        let (id, hostname, pins) = (node_id(1), "db-1".to_owned(), vec![KeyPin([2; 32])]);
+        let id = node_id(1);
+        let hostname = "db-1".to_owned();
+        let pins = vec![KeyPin([2; 32])];
         let level = Level::known();
         let worker = Node { id, hostname, pins, role: Role::Worker, level, ..first.clone() };
         let known = worker.reported();
         bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
         let drain = Some(Availability::Drain);
-        let (expected, role, labels) = (None, None, None);
+        let expected = None;
+        let role = None;
+        let labels = None;
         let update = NodeUpdate { id: first.id, expected, role, availability: drain, labels };
         bench.apply(0, Action::Node(NodeAction::Update(update)));
         let grants = Some(secret.clone()).filter(|_| reads_secrets).into_iter().collect();
@@ -250,7 +255,9 @@ fn images_run_only_on_nodes_with_an_engine() {
 fn certificates_keep_tasks_off_stock_engines() {
     let mut bench = Bench::with(1, image());
     let first = Node::clone(bench.state.nodes().next().unwrap());
-    let (id, pins, level) = (node_id(1), vec![KeyPin([2; 32])], Level::known());
+    let id = node_id(1);
+    let pins = vec![KeyPin([2; 32])];
+    let level = Level::known();
     let engine = Some(crate::node::Engine { request: vec![1] });
     let worker = Node { id, pins, role: Role::Worker, level, engine, ..first };
     bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
@@ -473,7 +480,8 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
             task.command = vec![command.to_owned()];
         }))
     };
-    let (bench, id) = (Bench::with(1, *in_shop("web", "old")), Bench::service());
+    let bench = Bench::with(1, *in_shop("web", "old"));
+    let id = Bench::service();
     let update =
         |spec| Action::Service(ServiceAction::Update(UpdateService { id, expected: None, spec }));
     for (action, needs) in [

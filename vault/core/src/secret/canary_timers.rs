@@ -31,8 +31,10 @@ type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict
 
 /// Returns a decision for every canary that has passed or failed by `now`.
 pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<Decision> {
-    let (mut together, mut known) = (RotationGroups::new(), std::mem::take(watched));
-    let (followers, mut firsts) = (followers(state), CanaryTargets::new());
+    let mut together = RotationGroups::new();
+    let mut known = std::mem::take(watched);
+    let followers = followers(state);
+    let mut firsts = CanaryTargets::new();
     for class in [Class::Secret, Class::Config] {
         for object in state.canaries(class) {
             let Some(version) = object.pending() else { continue };
@@ -151,7 +153,8 @@ impl Trial<'_> {
     }
 
     fn judge_service(&self, follower: &Follower<'_>, firsts: &mut CanaryTargets) -> Verdict {
-        let (Follower { service, specs }, count) = (follower, self.object.canary);
+        let Follower { service, specs } = follower;
+        let count = self.object.canary;
         let is_wanted = specs.contains(&service.spec_index);
         let (first, slots) = firsts.entry((service.id, count)).or_insert_with(|| {
             (self.state.first_nodes(service.id, count), self.state.first_slots(service.id, count))
@@ -163,7 +166,8 @@ impl Trial<'_> {
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
             is_first && !is_leaving && specs.contains(&task.spec_index)
         });
-        let (mut worst, mut trying) = (Verdict::Healthy, BTreeSet::new());
+        let mut worst = Verdict::Healthy;
+        let mut trying = BTreeSet::new();
         for task in tasks {
             let verdict = self.judge_task(service, task);
             if verdict == Some(Verdict::Healthy) {
@@ -180,7 +184,8 @@ impl Trial<'_> {
 
     /// Judges one task. Returns `None` if the task gives no evidence about the version.
     fn judge_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
-        let (state, at) = (task.status.state, task.status.at);
+        let state = task.status.state;
+        let at = task.status.at;
         let goes_on = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
             || state == TaskState::Complete && goes_on;
@@ -204,7 +209,8 @@ impl Trial<'_> {
 
     /// Judges the containers and units that use the task's volume and have opted in to restarts.
     fn judge_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
-        let (name, report) = (service.spec.name.as_str(), self.state.volume_report(task.node));
+        let name = service.spec.name.as_str();
+        let report = self.state.volume_report(task.node);
         let Some(one) = report.and_then(|report| report.volume(name)) else {
             return Verdict::Healthy;
         };
@@ -228,7 +234,8 @@ impl Trial<'_> {
     }
 
     fn task_failed(&self, service: &Service, task: &Task, error: &str) -> Verdict {
-        let (service, node) = (service.spec.name.to_string(), self.state.node_name(task.node));
+        let service = service.spec.name.to_string();
+        let node = self.state.node_name(task.node);
         let error = error.strip_prefix("task: ").unwrap_or(error);
         let reason = format!("task {} on {node} failed: {error}", task.name(&service));
         Verdict::Failed(Failure { service, reason })

@@ -162,7 +162,8 @@ impl Versioned {
     /// Returns when the current version expires: on its date or at the maximum age, whichever comes
     /// first.
     pub fn deadline(&self) -> Option<Deadline> {
-        let (expiry, version) = (&self.versions.lifecycle()?.expiry, self.current_version()?);
+        let expiry = &self.versions.lifecycle()?.expiry;
+        let version = self.current_version()?;
         let age = expiry.max_age_secs;
         let by_age = (age > 0).then(|| version.created_at.plus(nanos(age)));
         let by_date = expiry.dates.get(&version.number).copied();

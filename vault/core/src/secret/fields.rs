@@ -176,8 +176,10 @@ fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
 /// Removes the whitespace between tokens, and enforces the limits before any parser runs.
 fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
     let mut out = Zeroizing::new(Vec::with_capacity(json.len()));
-    let (mut depth, mut strings) = (0_usize, 0_usize);
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut depth = 0_usize;
+    let mut strings = 0_usize;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for &byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,

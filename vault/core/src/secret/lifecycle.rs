@@ -101,7 +101,8 @@ impl Versioned {
         if self.versions.lifecycle().is_none() {
             return;
         }
-        let (first, current) = (self.next.saturating_sub(limit.versions()), self.current());
+        let first = self.next.saturating_sub(limit.versions());
+        let current = self.current();
         let kept: Vec<_> = self.versions.iter().map(|version| version.number).collect();
         self.change_lifecycle(|Lifecycle { deleted, destroyed, expiry, .. }| {
             expiry.dates.retain(|number, _| kept.contains(number));

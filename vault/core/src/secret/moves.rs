@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn keeps_latest_move_per_label_and_version() {
-        let (current, previous) = (&VersionLabel::current(), &VersionLabel::previous());
+        let current = &VersionLabel::current();
+        let previous = &VersionLabel::previous();
         let mut moves = Moves::default();
         for (label, number, index) in
             [(current, 1, 5), (current, 2, 6), (previous, 1, 6), (current, 1, 7)]

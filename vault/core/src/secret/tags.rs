@@ -168,7 +168,8 @@ fn pair((label, number): &(VersionLabel, u32)) -> (&VersionLabel, u32) {
 impl FromIterator<(VersionLabel, u32)> for Tags {
     /// Collects labels. If a label appears twice, the last entry wins.
     fn from_iter<I: IntoIterator<Item = (VersionLabel, u32)>>(labels: I) -> Self {
-        let (mut current, mut others) = (None, Vec::new());
+        let mut current = None;
+        let mut others = Vec::new();
         for (label, number) in labels {
             if label == CURRENT {
                 current = NonZeroU32::new(number);

@@ -137,8 +137,8 @@ impl CertificateGrant {
         {
             return Err(CertificateGrantError::Profile);
         }
-        let (target, count) =
-            (self.target.clone(), self.dns.len().saturating_add(self.addresses.len()));
+        let target = self.target.clone();
+        let count = self.dns.len().saturating_add(self.addresses.len());
         if count > NAMES_MAX {
             return Err(CertificateGrantError::NamesTooMany { count });
         }

@@ -55,14 +55,17 @@ fn rights_of(spec: &ServiceSpec) -> Option<&'static str> {
 
 /// Rejects unpinning a service while its grants still refer to the pinned version numbers.
 pub fn refuse_stale_pins(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
-    let (before, after) = (&known.spec.task, &wanted.task);
+    let before = &known.spec.task;
+    let after = &wanted.task;
     if before.follow != Follow::Pinned || after.follow == Follow::Pinned {
         return Ok(());
     }
     let mut stale = after.grants.iter().filter(|grant| before.grants.contains(grant));
     match stale.find(|grant| matches!(grant.version, VersionRef::Number(_))) {
         Some(grant) => {
-            let (class, name, version) = (grant.class, grant.name.clone(), grant.version.clone());
+            let class = grant.class;
+            let name = grant.name.clone();
+            let version = grant.version.clone();
             Err(ChangeError::StaysPinned { class, name, version })
         }
         None => Ok(()),

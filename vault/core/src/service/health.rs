@@ -110,7 +110,8 @@ mod tests {
             start_period_ns: 10 * SECOND,
             ..Health::of(vec!["true".to_owned()])
         };
-        let (yes, no) = (true, false);
+        let yes = true;
+        let no = false;
         for (answers, expected) in [
             (&[(1, yes)][..], Verdict::Healthy),
             (&[(1, no), (2, no), (9, no)], Verdict::Unsure),

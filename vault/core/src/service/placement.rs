@@ -216,7 +216,8 @@ pub struct Platform {
 
 impl Platform {
     fn matches_node(&self, node: &Node) -> bool {
-        let (os, architecture) = (Attribute::Os.of(node), Attribute::Architecture.of(node));
+        let os = Attribute::Os.of(node);
+        let architecture = Attribute::Architecture.of(node);
         (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
             && (self.architecture.is_empty()
                 || architecture.is_empty()
@@ -380,7 +381,8 @@ mod tests {
     fn placement_rules_at_the_size_limit_are_accepted() {
         let of = |start: &str, bytes: usize| format!("{start}{}", "x".repeat(bytes - start.len()));
         let bytes = PLACEMENT_BYTES_MAX;
-        let (constraint, preference) = (of("node.id==", bytes), of("spread=node.labels.", bytes));
+        let constraint = of("node.id==", bytes);
+        let preference = of("spread=node.labels.", bytes);
         assert_eq!(Constraint::parse(&constraint).unwrap().to_string(), constraint);
         assert_eq!(Preference::parse(&preference).unwrap().to_string(), preference);
         let longer = Preference::parse(&of("spread=node.labels.", bytes + 1));

@@ -61,7 +61,8 @@ impl TaskSpec {
             let user = Some(user).filter(|user| !user.is_empty());
             (None, user.map(|user| RunAs::parse(&user)).transpose()?)
         } else {
-            let (reference, user) = (ImageRef::parse(&image)?, ImageUser::parse(&user)?);
+            let reference = ImageRef::parse(&image)?;
+            let user = ImageUser::parse(&user)?;
             (Some(Image { reference, entrypoint, user, options }), None)
         };
         Ok(())

@@ -56,15 +56,18 @@ impl TaskSpec {
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
             let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
             if let Some(first) = paths.find_map(|path| places.insert(path, grant)) {
-                let (first, second) = (first.name.clone(), grant.name.clone());
-                let (class, target) = (grant.class, grant.target.clone());
+                let first = first.name.clone();
+                let second = grant.name.clone();
+                let class = grant.class;
+                let target = grant.target.clone();
                 return Err(TargetPathError::Twice { class, first, second, target });
             }
         }
         for (path, inside) in &places {
             let mut directories = path.match_indices('/').filter_map(|(at, _)| path.get(..at));
             if let Some((path, file)) = directories.find_map(|one| places.get_key_value(one)) {
-                let (file, inside) = (file.name.clone(), inside.name.clone());
+                let file = file.name.clone();
+                let inside = inside.name.clone();
                 return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });
             }
         }
@@ -91,7 +94,8 @@ mod tests {
 
     #[test]
     fn invalid_or_conflicting_targets_are_rejected() {
-        let (deepest, too_deep) = ("d/".repeat(8) + "x", "d/".repeat(9) + "x");
+        let deepest = "d/".repeat(8) + "x";
+        let too_deep = "d/".repeat(9) + "x";
         for (has_image, targets, expected) in [
             (false, &["a/b", "a/c/d", "/run/secrets/a/e", "a-b", "config:a"][..], ""),
             (false, &[deepest.as_str()], ""),

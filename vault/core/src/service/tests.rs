@@ -24,7 +24,8 @@ pub(crate) fn spec(name: &str) -> ServiceSpec {
 /// Returns a spec for a service that runs an image.
 pub(crate) fn image() -> ServiceSpec {
     let reference = ImageRef::parse("nginx:1.27").unwrap();
-    let (entrypoint, user) = (Vec::new(), ImageUser::default());
+    let entrypoint = Vec::new();
+    let user = ImageUser::default();
     with(spec("web"), |task| {
         task.command.clear();
         task.image =
@@ -97,7 +98,8 @@ fn link_into_mount_or_read_only_container_is_rejected() {
     let among = |class, path: &str| {
         Err(SpecError::LinkAmongFiles { class, name: name.clone(), path: path.into() })
     };
-    let (secret, config) = (Class::Secret, Class::Config);
+    let secret = Class::Secret;
+    let config = Class::Config;
     let read_only = Err(SpecError::LinkIntoReadOnly { class: config, name: name.clone() });
     for (class, target, mount, is_read_only, expected) in [
         (config, "/etc/app/a", "/etc/app", false, into(config, "/etc/app/a")),

@@ -13,10 +13,8 @@ const ANIMALS: [&str; 16] = [
 pub fn random_service_name(entropy: [u8; 4]) -> String {
     let [adjective, animal, high, low] = entropy;
     let word = |words: [&'static str; 16], byte: u8| words.into_iter().cycle().nth(byte.into());
-    let (adjective, animal) = (
-        word(ADJECTIVES, adjective).unwrap_or_default(),
-        word(ANIMALS, animal).unwrap_or_default(),
-    );
+    let adjective = word(ADJECTIVES, adjective).unwrap_or_default();
+    let animal = word(ANIMALS, animal).unwrap_or_default();
     format!("{adjective}-{animal}-{high:02x}{low:02x}")
 }
 

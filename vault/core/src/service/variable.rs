@@ -61,7 +61,8 @@ impl TaskSpec {
                 return Err(VariableError::NoSecret { name: grant.name.clone() });
             }
             if self.image.is_some() {
-                let (path, variable) = (grant.path(), variable.clone());
+                let path = grant.path();
+                let variable = variable.clone();
                 return Err(VariableError::Image { path, variable });
             }
             if !taken.insert(variable.as_str()) {
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn secret_variables_default_to_restart_on_rotation() {
-        let (live, signalled) = (Follow::default(), Follow::Live(Some(Signal::TERM)));
+        let live = Follow::default();
+        let signalled = Follow::Live(Some(Signal::TERM));
         let plain = grant(ObjectId::from_entropy([1; 17]), "db", "x");
         for (grant, said, expected) in [
             (&plain, live, live),

@@ -164,7 +164,9 @@ impl VolumeReport {
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
     #[must_use]
     pub fn bounded(mut self) -> Self {
-        let (mut entries, mut versions, mut is_cut) = (0_usize, 0_usize, false);
+        let mut entries = 0_usize;
+        let mut versions = 0_usize;
+        let mut is_cut = false;
         let mut fits = |held: &[HeldVersion]| {
             (entries, versions) = (entries.saturating_add(1), versions.saturating_add(held.len()));
             is_cut |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
@@ -222,7 +224,8 @@ mod tests {
 
     #[test]
     fn oversized_report_is_truncated_and_flagged() {
-        let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Nothing);
+        let kind = HolderKind::Unit;
+        let on_rotation = OnRotation::Nothing;
         let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
         let one = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
         let report = VolumeReport { volumes: vec![one; 2], ..VolumeReport::default() }.bounded();

@@ -100,7 +100,8 @@ impl State {
         secret: Sealed,
         salt: ObjectId,
     ) -> Result<(), Refusal> {
-        let (id, profile) = (key.id, &key.spec.profile);
+        let id = key.id;
+        let profile = &key.spec.profile;
         if let Some(pattern) = key.spec.useless_pattern(&*self.workload.profile(profile)?) {
             return Err(RefusalKind::Invalid.because(format!(
                 "profile {profile} allows no name that matches {pattern}. Choose another --profile, or pass --service if its patterns need one; see: coffer cert profile ls"

@@ -54,7 +54,8 @@ impl State {
         path: &'a Folded,
         separator: &str,
     ) -> Result<Vec<(&'a str, &'a Versioned)>, AccessRefusal> {
-        let (mut listed, mut bytes) = (Vec::<(&str, &Versioned)>::new(), 0_usize);
+        let mut listed = Vec::<(&str, &Versioned)>::new();
+        let mut bytes = 0_usize;
         let visible = rights.list_under(Kind::Config, self.configs(), path, None);
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
@@ -116,7 +117,8 @@ impl State {
 
     fn put_key(&mut self, stamp: &mut Stamp, put: KeyPut) -> Result<(), Refusal> {
         let KeyPut { name, id, number, sealed, flags, cas, same_as } = put;
-        let (known, form) = (self.configs().by_name(&name.folded()), Form::default());
+        let known = self.configs().by_name(&name.folded());
+        let form = Form::default();
         require_index(cas, known.map_or(0, |config| config.meta.version_index))?;
         self.refuse_old_keys([&sealed].into_iter())?;
         let before = match known {
@@ -135,7 +137,11 @@ impl State {
         if same_as == Some(before.current()) && before.lifecycle().key.flags == flags {
             return Ok(());
         }
-        let (activate, canary, label, expected, expires) = (true, 0, None, None, None);
+        let activate = true;
+        let canary = 0;
+        let label = None;
+        let expected = None;
+        let expires = None;
         let version =
             NewVersion { id, number, sealed, form, activate, canary, label, expires, expected };
         let mut config = self.with_version(stamp, Class::Config, before, version)?;

@@ -82,7 +82,8 @@ pub(crate) fn changes_of_node(before: &Node, after: &Node) -> Option<Arc<[Change
         NodeStatus::Ready => "ready",
     };
     let both = |word: &dyn Fn(&Node) -> &'static str| (word(before).into(), word(after).into());
-    let ((old_role, new_role), (old_state, new_state)) = (both(&role), both(&state));
+    let (old_role, new_role) = both(&role);
+    let (old_state, new_state) = both(&state);
     let (old, new) = both(&availability);
     changes([
         ("role", old_role, new_role),

@@ -116,7 +116,9 @@ impl State {
             return Err(Refusal::NumberTaken);
         }
         self.require_replaceable(&before, cas)?;
-        let (id, label, expected) = (key.id, None, None);
+        let id = key.id;
+        let label = None;
+        let expected = None;
         let version = NewVersion {
             id,
             number,

@@ -55,7 +55,8 @@ pub struct Values {
 
 impl Values {
     pub(super) fn of(class: Class) -> Self {
-        let (by_epoch, canaries) = (imbl::OrdMap::new(), imbl::OrdSet::new());
+        let by_epoch = imbl::OrdMap::new();
+        let canaries = imbl::OrdSet::new();
         Self {
             class,
             table: Table::default(),
@@ -180,7 +181,8 @@ impl State {
         self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
         // Validate everything before making any change, so that the command is atomic.
         let values = self.values(class);
-        let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut taken = BTreeSet::new();
         for object in &objects {
             // Reject duplicate IDs. IDs are random, but a duplicate would overwrite another object.
             if values.table.get(object.id).is_some() || !taken.insert(object.id) {
@@ -303,7 +305,8 @@ impl State {
             object.tags.insert(label, number);
         }
         if object.tags.len() > VERSION_LABELS_MAX {
-            let (kind, name) = (class.into(), object.name);
+            let kind = class.into();
+            let name = object.name;
             return Err(Refusal::TooManyLabels { kind, name });
         }
         self.protect_grants(class, before, &object)?;
@@ -369,7 +372,8 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         named_once(values, ids.iter().copied())?;
-        let (mut changed, mut done) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut done = Vec::new();
         for id in ids {
             let mut object = Versioned::clone(values.get(id)?);
             object.refuse_during_round()?;
@@ -415,7 +419,8 @@ impl State {
             None
         };
         if let Some(why) = needed {
-            let (kind, name) = (class.into(), object.name);
+            let kind = class.into();
+            let name = object.name;
             return Err(Refusal::VersionNeeded { kind, name, number, why });
         }
         if !is_forced {

@@ -55,7 +55,8 @@ impl State {
         if spec.name != service.spec.name {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
         }
-        let (before, older) = (Arc::new(service.spec.clone()), service.previous.clone());
+        let before = Arc::new(service.spec.clone());
+        let older = service.previous.clone();
         let changed = self.changed(stamp, service, *spec, Cause::Spec, String::new())?;
         // Repeating an update must not overwrite the rollback target.
         let is_said_again = changed.spec == *before;
@@ -215,7 +216,8 @@ impl State {
             self.forget_grants(&before);
             // A task whose spec is dropped has no known port.
             let drops_spec = before.former.keys().any(|index| service.task_spec(*index).is_none());
-            let (old, new) = (&before.spec, &service.spec);
+            let old = &before.spec;
+            let new = &service.spec;
             if drops_spec || old.name != new.name || old.labels != new.labels {
                 self.touch_catalog(stamp, &before);
                 self.touch_catalog(stamp, &service);

@@ -100,8 +100,11 @@ fn action(state: &State, step: &SimCommand) -> Action {
     let next = |n: u8| state.secrets().get(id(n)).map_or(1, |secret| secret.next);
     match step {
         SimCommand::Create(n, called) => {
-            let (labels, limit) = (Labels::default(), VersionLimit::parse(2).unwrap());
-            let (id, name, sealed) = (id(*n), name(*called), sealed(*n, 1));
+            let labels = Labels::default();
+            let limit = VersionLimit::parse(2).unwrap();
+            let id = id(*n);
+            let name = name(*called);
+            let sealed = sealed(*n, 1);
             let secret = NewObject {
                 id,
                 name,
@@ -131,7 +134,10 @@ fn action(state: &State, step: &SimCommand) -> Action {
             let version = |n: &u8| {
                 // Sometimes use the wrong version number.
                 let number = next(*n).saturating_add(u32::from(*off / 2));
-                let (id, sealed, activate, canary) = (id(*n), sealed(*n, 1), *activate, *off % 2);
+                let id = id(*n);
+                let sealed = sealed(*n, 1);
+                let activate = *activate;
+                let canary = *off % 2;
                 NewVersion {
                     id,
                     number,
@@ -153,15 +159,19 @@ fn action(state: &State, step: &SimCommand) -> Action {
         )),
         SimCommand::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
         SimCommand::Destroy(n, version, is_forced) => {
-            let (id, number, is_forced) = (id(*n), (*version).into(), *is_forced);
+            let id = id(*n);
+            let number = (*version).into();
+            let is_forced = *is_forced;
             Action::Secret(SecretAction::DestroyVersion(
                 class,
                 DestroyVersion { id, number, is_forced },
             ))
         }
         SimCommand::Run(n) => {
-            let (id, service) = (task(*n), ServiceId::from_entropy(entropy(100 + n)));
-            let (slot, node) = (1, NodeId::from_entropy(entropy(2)));
+            let id = task(*n);
+            let service = ServiceId::from_entropy(entropy(100 + n));
+            let slot = 1;
+            let node = NodeId::from_entropy(entropy(2));
             Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(NewTask {
                 id,
                 service,
@@ -315,7 +325,8 @@ proptest! {
         let mut state = cluster();
         // Mirror the commands on a second manager, and on a third that starts from a snapshot
         // partway through.
-        let (mut second, mut third) = (state.clone(), None);
+        let mut second = state.clone();
+let mut third = None;
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index, action(&state, step));
             let before = state.secrets().iter().map(|s| (s.id, s.next)).collect::<Vec<_>>();

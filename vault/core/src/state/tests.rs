@@ -286,7 +286,10 @@ fn clone_is_unaffected_by_later_changes() {
 
 pub(crate) fn new_version(n: u8, number: u32) -> NewVersion {
     let sealed = sealed();
-    let (activate, canary, label, expected) = (true, 0, None, None);
+    let activate = true;
+    let canary = 0;
+    let label = None;
+    let expected = None;
     NewVersion {
         id: id(n),
         number,
@@ -370,7 +373,8 @@ fn pending_version_becomes_current_only_when_activated() {
             )),
         ),
     );
-    let (kind, name) = (ObjectKind::Secret, SecretName::parse("a").unwrap());
+    let kind = ObjectKind::Secret;
+    let name = SecretName::parse("a").unwrap();
     assert_eq!(again, Outcome::Refused(Refusal::NoVersion { kind, name, version: pending }));
 }
 

@@ -73,7 +73,8 @@ impl State {
             && (next.step != RoundStep::Idle || trouble.service.is_empty())
             && secret.rotation().map(phase) != Some(phase(next))
         {
-            let (name, reason) = (secret.name.as_str(), &trouble.reason);
+            let name = secret.name.as_str();
+            let reason = &trouble.reason;
             let message = |cluster, at| Message::rotation_failed(cluster, at, name, reason);
             self.notify(format!("secret {name}"), message, Webhook::supersede);
         }

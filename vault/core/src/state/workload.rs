@@ -223,7 +223,8 @@ impl State {
             return Err(RefusalKind::Invalid.because(text).into());
         }
         let request = &record.request;
-        let (holder, names) = (request.holder_name(), request.names_text());
+        let holder = request.holder_name();
+        let names = request.names_text();
         let detail =
             format!("revoked certificate {serial} of {holder} ({}) for {names}", reason.as_str());
         stamp.audit_certificate(request, detail);
@@ -350,7 +351,8 @@ impl State {
             Phase::Distributing { .. } => " (distributing a new root)",
             Phase::Reissuing => " (reissuing)",
         };
-        let (signer, roots) = (&next.signer().subject, roots.collect::<Vec<_>>().join(" and "));
+        let signer = &next.signer().subject;
+        let roots = roots.collect::<Vec<_>>().join(" and ");
         stamp.audit(format!("workload CA{phase}: signing with {signer}; trusting {roots}"));
         self.store_authority(next);
         self.drop_unused_signers();

@@ -135,7 +135,8 @@ fn printed(value: &Value) -> Vec<u8> {
 
 /// Concatenates values as Go does, adding a space between two values if neither is a string.
 fn print(values: &[Value]) -> Vec<u8> {
-    let (mut out, mut was_text) = (Vec::new(), true);
+    let mut out = Vec::new();
+    let mut was_text = true;
     for value in values {
         let is_text = matches!(value, Value::Text(_));
         if !is_text && !was_text {
@@ -222,7 +223,9 @@ struct FormatSpec {
 const WIDTH_MAX: usize = 1_000;
 
 fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
-    let (mut out, mut rest, mut values) = (Vec::new(), format, values.iter());
+    let mut out = Vec::new();
+    let mut rest = format;
+    let mut values = values.iter();
     while let Some(at) = rest.iter().position(|byte| *byte == b'%') {
         let (plain, after) = rest.split_at(at);
         out.extend(plain);

@@ -132,7 +132,8 @@ impl Parser<'_> {
                 return Ok(None);
             }
             Some(("block", [Token { kind: Kind::Text(name), .. }, with @ ..])) => {
-                let (line, with) = (self.line, Some(self.pipe(with)?));
+                let line = self.line;
+                let with = Some(self.pipe(with)?);
                 self.define(name)?;
                 Node::Call { name: name.clone(), with, line }
             }
@@ -218,7 +219,8 @@ fn word(tokens: &[Token]) -> Option<(&str, &[Token])> {
 
 fn names(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
     let kinds = |at: usize| tokens.get(at).map(|token| &token.kind);
-    let (first, second) = (kinds(0), kinds(2));
+    let first = kinds(0);
+    let second = kinds(2);
     let found = match (first, kinds(1), second, kinds(3)) {
         (Some(Kind::Variable(one)), Some(mark @ (Kind::Declare | Kind::Assign)), ..) => {
             Some((vec![one.clone()], mark, 2))
@@ -245,7 +247,8 @@ fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[
     if depth > TEMPLATE_DEPTH_MAX {
         return Err(Fault::Deep);
     }
-    let (mut commands, mut operands) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut operands = Vec::new();
     loop {
         let is_over = match tokens.first().map(|token| &token.kind) {
             None | Some(Kind::Close) => true,

@@ -129,7 +129,8 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn choose(&mut self, choice: &'a Choice, dot: &Value) -> Result<Flow, TemplateError> {
-        let (pipe, line) = (&choice.pipe, choice.pipe.line);
+        let pipe = &choice.pipe;
+        let line = choice.pipe.line;
         let known = self.variables.len();
         let value = self.commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
         if choice.by == BlockKind::Range {
@@ -167,7 +168,8 @@ impl<'a, 'b> Run<'a, 'b> {
                 return Err(pipe.error(Fault::Kind));
             }
         };
-        let (known, mut is_empty) = (self.variables.len(), true);
+        let known = self.variables.len();
+        let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
             self.spend(key.weight()).map_err(|fault| pipe.error(fault))?;

@@ -47,7 +47,9 @@ struct Action {
 
 pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
     let mut scanner = Scanner { rest: text, line: 1 };
-    let (mut pieces, mut trims, mut count) = (Vec::new(), false, 0_usize);
+    let mut pieces = Vec::new();
+    let mut trims = false;
+    let mut count = 0_usize;
     loop {
         let length = find(scanner.rest, b"{{");
         let mut plain = scanner.take(length.unwrap_or(scanner.rest.len()));

@@ -45,7 +45,8 @@ fn filled(text: &str) -> Result<String, Fault> {
 
 #[test]
 fn swarm_fields_and_functions_are_supported() {
-    let (service, task) = (ServiceId::from_entropy([1; 17]), TaskId::from_entropy([2; 17]));
+    let service = ServiceId::from_entropy([1; 17]);
+    let task = TaskId::from_entropy([2; 17]);
     for (text, expected) in [
         ("{{.Service.ID}}", service.to_string()),
         ("{{.Service.Name}} {{.Service.Labels.a}}", "web 1".to_owned()),
@@ -212,7 +213,10 @@ fn long_names_count_toward_the_work_budget() {
 #[test]
 fn non_secret_templates_cannot_use_lookups() {
     let facts = facts(1);
-    let (node_id, hostname, os, architecture) = ("n", "h", "linux", "x86_64");
+    let node_id = "n";
+    let hostname = "h";
+    let os = "linux";
+    let architecture = "x86_64";
     let task = TaskId::from_entropy([2; 17]);
     let subject = Subject { task, facts: &facts, node_id, hostname, os, architecture };
     assert_eq!(

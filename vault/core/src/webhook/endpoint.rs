@@ -64,7 +64,8 @@ impl Endpoint {
 
     /// Returns the value to seal: a line with the URL, a line with the key, and the certificates.
     pub fn to_plaintext(&self) -> Plaintext {
-        let (origin, key) = (self.origin(), encode_key(&self.key));
+        let origin = self.origin();
+        let key = encode_key(&self.key);
         let parts = [origin.as_str(), self.url.target(), "\n", &key, "\n", &self.ca];
         Plaintext::new(parts.concat().into_bytes())
     }

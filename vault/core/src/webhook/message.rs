@@ -46,7 +46,8 @@ impl Message {
         wanted: &RequestedGrant,
     ) -> Self {
         let RequestedGrant { subject, role, names, duration_secs, reason } = wanted;
-        let (duration, reason) = (format_duration(*duration_secs), reason.as_str());
+        let duration = format_duration(*duration_secs);
+        let reason = reason.as_str();
         let text = format!(
             "{subject} requests the {role} role over '{names}' for {duration}\nReason: {reason}\nTo approve it: coffer access approve {id}"
         );

@@ -114,7 +114,8 @@ impl Outbox {
 
     /// Records the result of sending the message that [`Self::next_message`] returned last.
     pub fn attempted(&mut self, message: &Message, attempt: Attempt, secs: u64) {
-        let (is_delivered, mut should_retry) = (attempt == Attempt::Delivered, true);
+        let is_delivered = attempt == Attempt::Delivered;
+        let mut should_retry = true;
         if let Some(Leadership { warnings, turns, .. }) = &mut self.leadership {
             warnings.postpone(message, secs);
             turns.attempted(message, is_delivered);
@@ -126,8 +127,8 @@ impl Outbox {
         self.failures = 0;
         let is_own = self.own.finish(message);
         let Some(leadership) = &mut self.leadership else { return };
-        let (progress, is_warning) =
-            (&mut leadership.progress, is_own || leadership.warnings.finish(message));
+        let progress = &mut leadership.progress;
+        let is_warning = is_own || leadership.warnings.finish(message);
         if !is_warning {
             leadership.turns.finish(secs);
             progress.finished.insert(message.id().to_owned());

@@ -135,7 +135,9 @@ fn new_leader_repeats_nothing_and_reports_missed_ends() {
 #[test]
 fn unresponsive_managers_warning_stays_active() {
     let mut sender = Sender::new();
-    let (text, hint, topic) = (String::new(), String::new(), Topic::on("disk-full", "b"));
+    let text = String::new();
+    let hint = String::new();
+    let topic = Topic::on("disk-full", "b");
     sender.facts.peer_warnings = vec![Warning { text, hint, is_urgent: true, topic }];
     assert_eq!(sender.run(10), ["warning.began"]);
     sender.facts.peer_warnings.clear();
@@ -208,7 +210,8 @@ fn identical_warnings_are_tracked_for_each_manager() {
     for memory_used in [900, 1_000] {
         let mut sender = Sender::new();
         for name in ["b", "c"] {
-            let (hostname, forged) = (name.into(), Some("node".into()));
+            let hostname = name.into();
+            let forged = Some("node".into());
             let facts = Facts { hostname, memory_used, forged, ..Sender::new().facts };
             sender.facts.peer_warnings.extend(own_warnings(&facts));
         }

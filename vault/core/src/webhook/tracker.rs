@@ -186,7 +186,8 @@ impl TrackedWarning {
 
     fn ending(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
         self.reported_names = None;
-        let (text, manager) = (&self.reported.as_ref()?.text, &now.facts.hostname);
+        let text = &self.reported.as_ref()?.text;
+        let manager = &now.facts.hostname;
         let data = json!({ "warning": id, "message": text, "manager": manager });
         let text = format!("Resolved: {text}");
         let message = Message::new(now.cluster, now.time(), "warning.ended", &text, &data);
@@ -212,8 +213,8 @@ impl TrackedWarning {
         let has_baseline = before.is_some();
         let before = before.unwrap_or_default();
         let after = self.reported_names.insert(names.keys().cloned().collect());
-        let (added, removed) =
-            (sample(after.difference(&before)), sample(before.difference(after)));
+        let added = sample(after.difference(&before));
+        let removed = sample(before.difference(after));
         let mut lines = vec![format!("{level}: {text}")];
         for (label, names) in [("Now includes", &added), ("No longer includes", &removed)] {
             let is_shown = has_baseline && !names.is_empty();
@@ -252,7 +253,8 @@ fn pause_secs(names: usize) -> u64 {
 /// Chooses which of the sorted names to list. It prefers those that start a new prefix, so that one
 /// tenant's many names do not hide another tenant's.
 fn sample<'a>(sorted: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
-    let (mut ranked, mut previous) = (Vec::new(), "");
+    let mut ranked = Vec::new();
+    let mut previous = "";
     for name in sorted {
         let shared = name.bytes().zip(previous.bytes()).take_while(|(one, other)| one == other);
         ranked.push((shared.count(), name.as_str()));

@@ -117,7 +117,8 @@ impl Authority {
     /// Returns whether the signing CA should be replaced: it is past half of its life and a new one
     /// would outlive it, or it was created by a clock that has since been set back.
     pub fn is_signer_due(&self, now_secs: u64) -> bool {
-        let (signer, root) = (self.signer(), self.root());
+        let signer = self.signer();
+        let root = self.root();
         let is_old = signer.expiry_secs.saturating_sub(now_secs) < SIGNER_RENEWAL_SECS
             && signer.expiry_secs < root.expiry_secs;
         root.is_valid_at(now_secs) && (is_old || now_secs < signer.start_secs)
@@ -130,7 +131,8 @@ impl Authority {
         version: u64,
         changed_secs: u64,
     ) -> Result<Self, AccessRefusal> {
-        let (added, next) = (new.root.iter().chain([&new.signer]).cloned(), new.signer.id);
+        let added = new.root.iter().chain([&new.signer]).cloned();
+        let next = new.signer.id;
         let Some(current) = current.filter(|_| !new.is_immediate) else {
             return Ok(Self {
                 cas: added.collect(),

@@ -206,7 +206,8 @@ impl Profile {
     pub fn allow(&self, request: &CertificateRequest) -> Result<Terms, AccessRefusal> {
         let CertificateRequest { names, variables, .. } = request;
         if !(1..=NAMES_MAX).contains(&names.len()) {
-            let (count, allowed) = (names.len(), self.allowed(variables));
+            let count = names.len();
+            let allowed = self.allowed(variables);
             return invalid(format!(
                 "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its names, or pass --service. Profile {} allows {allowed}",
                 self.name()
@@ -254,7 +255,8 @@ impl Profile {
     }
 
     fn allow_usage(&self, requested: Option<Usage>) -> Result<Usage, AccessRefusal> {
-        let (widest, is_spiffe) = (self.usage(), !self.spec.trust_domain.is_empty());
+        let widest = self.usage();
+        let is_spiffe = !self.spec.trust_domain.is_empty();
         match requested {
             None if widest == Usage::Both && !is_spiffe => Ok(Usage::Server),
             None => Ok(widest),

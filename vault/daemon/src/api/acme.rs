@@ -54,7 +54,8 @@ impl Acme for Daemon {
         if request.extensions().get::<Peer>().is_none_or(|it| it.proof != Some(Proof::Anonymous)) {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let v1::AcmeRequest { url, jws } = request.into_inner();
         let jws = Jws::parse(&jws).map_err(of_problem)?;
         let reply = match with_call_deadline(manager.acme_submit(&context, &url, &jws)).await {

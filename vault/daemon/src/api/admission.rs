@@ -53,7 +53,8 @@ pub(super) async fn admit(
     call: Call,
     freshness: Freshness,
 ) -> Result<Admission, Status> {
-    let (who, is_remote) = (call.who(), actor.caller == Some(Caller::Remote));
+    let who = call.who();
+    let is_remote = actor.caller == Some(Caller::Remote);
     let manager = match (daemon.manager(), who) {
         (_, CallRule::Socket | CallRule::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
@@ -241,7 +242,8 @@ impl Daemon {
         &self,
         request: &Request<T>,
     ) -> impl Future<Output = Result<(Arc<Manager>, View, Rights), Status>> + use<T> {
-        let (reader, freshness) = (Reader::of(self, request), read_consistency::of(request));
+        let reader = Reader::of(self, request);
+        let freshness = read_consistency::of(request);
         async move {
             let reader = reader?;
             let view = reader.manager.read_as(freshness).await?;

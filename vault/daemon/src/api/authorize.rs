@@ -113,7 +113,8 @@ where
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         // Move the service that was polled ready into the call, and keep the clone.
         let fresh = self.inner.clone();
-        let (mut inner, gate) = (std::mem::replace(&mut self.inner, fresh), self.gate.clone());
+        let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let gate = self.gate.clone();
         let mut visit = CallAudit::of(&gate.daemon, &request);
         let paces = visit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
@@ -168,7 +169,8 @@ impl GateLayer {
         visit: &mut CallAudit,
         request: Request<Body>,
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
-        let (call, actor) = (visit.call.ok_or_else(errors::no_such_call)?, &visit.admitted.actor);
+        let call = visit.call.ok_or_else(errors::no_such_call)?;
+        let actor = &visit.admitted.actor;
         // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may(caller, call)) {
             return Err(Status::permission_denied(match (call.who(), actor.caller) {
@@ -189,7 +191,8 @@ impl GateLayer {
             ));
         }
         let (mut head, mut body) = request.into_parts();
-        let (mut freshness, mut reserved) = (read_consistency::read(call, &head.headers)?, None);
+        let mut freshness = read_consistency::read(call, &head.headers)?;
+        let mut reserved = None;
         if let Some(key) = visit.key {
             let (metered, reservation) = self.quotas.meter(key, terms(call), body)?;
             (body, reserved) = (metered, Some(reservation));
@@ -238,8 +241,8 @@ struct CallAudit {
 
 impl CallAudit {
     fn of(daemon: &Daemon, request: &Request<Body>) -> Self {
-        let (peer, call) =
-            (request.extensions().get::<Peer>(), Call::from_path(request.uri().path()));
+        let peer = request.extensions().get::<Peer>();
+        let call = Call::from_path(request.uri().path());
         // Without peer information, the caller is unknown.
         let caller = peer.map(|peer| caller(peer, daemon.is_rootless()));
         let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
@@ -268,7 +271,8 @@ impl CallAudit {
     /// Counts the call in the metrics, and audits it unless it was already audited through the Raft
     /// log.
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
-        let (code, touched) = (code_of(response), response.extensions().get::<TouchedObjects>());
+        let code = code_of(response);
+        let touched = response.extensions().get::<TouchedObjects>();
         daemon.meters().calls.count(code.into());
         // These calls return public information, and clients poll them.
         let is_public = matches!(

@@ -76,7 +76,8 @@ impl Daemon {
     where
         F: Fn(&State, &Rights) -> Result<u64, Status>,
     {
-        let (reader, freshness) = (Reader::of(self, request), read_consistency::of(request));
+        let reader = Reader::of(self, request);
+        let freshness = read_consistency::of(request);
         let context = request.extensions().get::<WaitContext>().cloned();
         let Blocking { index, wait_ms } = blocking.unwrap_or_default();
         async move {
@@ -107,7 +108,8 @@ impl Daemon {
 /// Adds up to a sixteenth, so that queries that started together do not time out together.
 fn wait_time(wait_ms: u64) -> Duration {
     let wait = if wait_ms == 0 { WAIT_DEFAULT } else { Duration::from_millis(wait_ms) };
-    let (wait, [random]) = (wait.min(WAIT_MAX), entropy::random());
+    let wait = wait.min(WAIT_MAX);
+    let [random] = entropy::random();
     wait + wait * u32::from(random) / (16 << 8)
 }
 

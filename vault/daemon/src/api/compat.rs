@@ -163,8 +163,8 @@ impl CompatServer {
             call.extensions_mut().insert(sender.clone());
             call
         });
-        let (channel, request) =
-            (coffer_compat_vault::Channel::new(calls), Request::from_parts(head, body));
+        let channel = coffer_compat_vault::Channel::new(calls);
+        let request = Request::from_parts(head, body);
         self.meter(key, (self.adapter.respond)(channel, request).await).await
     }
 
@@ -224,7 +224,8 @@ impl CompatServer {
     /// Returns the handler for a connection that also serves Docker's API.
     pub(super) fn handler(self: Arc<Self>, peer: Peer) -> coffer_compat_docker::VaultApi {
         Arc::new(move |request| {
-            let (server, peer) = (Arc::clone(&self), peer.clone());
+            let server = Arc::clone(&self);
+            let peer = peer.clone();
             Box::pin(async move {
                 let (mut head, body) = request.into_parts();
                 let sender = server.identify(&mut head, &peer).await;
@@ -281,8 +282,10 @@ mod tests {
 
     #[test]
     fn token_on_the_socket_keeps_the_user_but_not_its_rights() {
-        let (uid, pid) = (rustix::process::geteuid().as_raw(), Some(7));
-        let (counted_as, login_user) = (LimitKey::User(uid), Some("alice".into()));
+        let uid = rustix::process::geteuid().as_raw();
+        let pid = Some(7);
+        let counted_as = LimitKey::User(uid);
+        let login_user = Some("alice".into());
         let local = Peer { uid, pid, counted_as, proof: None, address: None, login_user };
         let key = KeyDigest::from_bytes([1; 32]);
         let sender = with_token(&local, key, counted_as, Ipv4Addr::LOCALHOST.into());

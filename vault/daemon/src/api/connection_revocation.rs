@@ -62,7 +62,8 @@ impl OpenConnections {
     pub(super) fn add(&self, proven: ProvenIdentity, caller: Caller, rank: Rank) -> CloseSignal {
         let (end, over) = oneshot::channel();
         let was = privilege_of(caller);
-        let (is_strangers, since) = (rank == Rank::Stranger, Instant::now());
+        let is_strangers = rank == Rank::Stranger;
+        let since = Instant::now();
         self.all.lock().push(OpenConnection { proven, is_strangers, was, since, over: None, end });
         CloseSignal::awaited(over)
     }
@@ -115,7 +116,8 @@ impl OpenConnections {
     /// Checks the connections whenever nodes change, until consensus stops.
     pub(super) async fn monitor(&self, manager: Arc<Manager>, arrivals: &NodePortSlots) {
         let mut views = manager.consensus().views();
-        let (mut ending, mut used) = (tokio::spawn(async {}), BTreeMap::new());
+        let mut ending = tokio::spawn(async {});
+        let mut used = BTreeMap::new();
         loop {
             let view = views.borrow_and_update().clone();
             let check = Throttle::begin();
@@ -185,7 +187,8 @@ enum PeerPrivilege {
 /// Returns the node ID and key in a claim, if that key is the node's newest and its older keys have
 /// not been revoked yet.
 fn first_use(state: &State, claim: &Claim) -> Option<(NodeId, KeyPin)> {
-    let (id, pin) = (NodeId::parse(&claim.node).ok()?, KeyPin(*claim.key.bytes()));
+    let id = NodeId::parse(&claim.node).ok()?;
+    let pin = KeyPin(*claim.key.bytes());
     state.has_former_keys(id, pin).then_some((id, pin))
 }
 

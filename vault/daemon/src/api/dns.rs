@@ -63,13 +63,15 @@ impl DnsPort {
 }
 
 fn start(daemon: &Arc<Daemon>, addr: SocketAddr) -> io::Result<SideRuntime> {
-    let (udp, tcp) = (UdpSocket::bind(addr)?, std::net::TcpListener::bind(addr)?);
+    let udp = UdpSocket::bind(addr)?;
+    let tcp = std::net::TcpListener::bind(addr)?;
     tcp.set_nonblocking(true)?;
     set_socket_send_buffer_size(&tcp, SEND_BUFFER_BYTES)?;
     let runtime = SideRuntime::start("cofferd-dns", NICE);
     let handle = runtime.handle();
     let _in_runtime = handle.enter();
-    let (udp, tcp) = (DatagramSocket::new(udp)?, TcpListener::from_std(tcp)?);
+    let udp = DatagramSocket::new(udp)?;
+    let tcp = TcpListener::from_std(tcp)?;
     runtime.spawn(serve_udp(udp, Arc::clone(daemon)));
     runtime.spawn(serve_tcp(tcp, Arc::clone(daemon)));
     Ok(runtime)
@@ -90,13 +92,15 @@ async fn serve_udp(socket: DatagramSocket, daemon: Arc<Daemon>) {
 }
 
 async fn serve_tcp(listener: TcpListener, daemon: Arc<Daemon>) {
-    let (slots, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
+    let slots = ConnectionSlots::new(CONNECTIONS);
+    let open = Arc::new(Semaphore::new(OPEN_MAX));
     while let Ok(permit) = Arc::clone(&open).acquire_owned().await {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(RETRY).await;
             continue;
         };
-        let (mut slot, daemon) = (slots.take(from.ip()), Arc::clone(&daemon));
+        let mut slot = slots.take(from.ip());
+        let daemon = Arc::clone(&daemon);
         tokio::spawn(async move {
             slot.run_while_held(serve_connection(stream, &daemon)).await.ok();
             drop(permit);

@@ -31,8 +31,8 @@ pub(super) fn parse_date(
 
 /// Describes a secret's expiry, unless it has no such settings.
 pub(super) fn message(secret: &Versioned) -> Option<v1::Expiry> {
-    let (Expiry { dates, max_age_secs, warn_secs }, deadline) =
-        (secret.expiry(), secret.deadline());
+    let Expiry { dates, max_age_secs, warn_secs } = secret.expiry();
+    let deadline = secret.deadline();
     let message = v1::Expiry {
         expires_at: deadline.map_or(0, |deadline| nanos(deadline.expires_at)),
         warn_at: deadline.map_or(0, |deadline| nanos(deadline.warn_at)),

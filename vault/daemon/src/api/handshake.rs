@@ -159,7 +159,8 @@ impl Handshaker {
 
     /// Forwards a connection to the leader until either side closes it.
     async fn forward(&self, spliced: ProxiedConnection, from: IpAddr) {
-        let (mut slot, start) = (self.arrivals.forwarded_slot(from), Instant::now());
+        let mut slot = self.arrivals.forwarded_slot(from);
+        let start = Instant::now();
         let carried = slot.run_while_held(spliced.proxy(&self.daemon)).await.flatten();
         if is_node_connection(start.elapsed()) {
             // Remember the address, because the node will reconnect shortly.

@@ -78,7 +78,8 @@ pub(super) struct Peer {
 impl Peer {
     /// Creates a peer that has no rights as a local user.
     pub(super) fn remote(proof: Proof, counted_as: LimitKey, address: IpAddr) -> Self {
-        let (proof, address) = (Some(proof), Some(address));
+        let proof = Some(proof);
+        let address = Some(address);
         Self { uid: REMOTE_UID, pid: None, counted_as, proof, address, login_user: None }
     }
 }
@@ -147,7 +148,8 @@ pub(super) struct RemotePeer {
 /// Routes each connection to the server for its protocol, until the gRPC server stops. Accept
 /// errors are not fatal.
 pub(super) async fn route_connections(socket: UnixListener, servers: Servers) {
-    let (slots, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
+    let slots = ConnectionSlots::new(CONNECTIONS);
+    let open = Arc::new(Semaphore::new(OPEN_MAX));
     let runtime_of = |peer: &Peer| {
         if (servers.is_owner)(peer) { Handle::current() } else { servers.callers.clone() }
     };
@@ -170,7 +172,8 @@ async fn accept(
     loop {
         let accepted = socket.accept().await.and_then(|(stream, _)| {
             let peer = stream.peer_cred()?;
-            let (uid, pid) = (peer.uid(), peer.pid());
+            let uid = peer.uid();
+            let pid = peer.pid();
             let peer = Peer {
                 uid,
                 pid,
@@ -181,13 +184,15 @@ async fn accept(
             };
             // Register the socket with the runtime that serves it, or each message would wake two
             // threads.
-            let (stream, runtime) = (stream.into_std()?, runtime_of(&peer));
+            let stream = stream.into_std()?;
+            let runtime = runtime_of(&peer);
             let _in_runtime = runtime.enter();
             Ok((UnixStream::from_std(stream)?, peer))
         });
         match accepted {
             Ok((stream, peer)) => {
-                let (stream, peeked) = (Corked::new(Either::Left(stream)), VecDeque::new());
+                let stream = Corked::new(Either::Left(stream));
+                let peeked = VecDeque::new();
                 let slot = Some(slots.take(peer.counted_as));
                 return Connection { stream, peer, cut: None, peeked, slot, _open: open };
             }
@@ -219,7 +224,8 @@ impl Connection {
     /// holds the slot and watches for eviction.
     pub(super) fn of_remote(stream: DuplexStream, key: LimitKey, remote: RemotePeer) -> Self {
         let peer = Peer::remote(remote.proof, key, remote.address);
-        let (stream, peeked) = (Corked::new(Either::Right(stream)), VecDeque::new());
+        let stream = Corked::new(Either::Right(stream));
+        let peeked = VecDeque::new();
         Self { stream, peer, cut: Some(remote.cut), peeked, slot: None, _open: None }
     }
 
@@ -401,7 +407,8 @@ mod tests {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
-        let (slots, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(1)));
+        let slots = ConnectionSlots::new(CONNECTIONS);
+        let open = Arc::new(Semaphore::new(1));
         let _client = UnixStream::connect(&path).await.unwrap();
         let mut connection = accept(&socket, &slots, &open, |_| Handle::current()).await;
         assert_eq!(timeout(2 * LOCAL_GREETING_TIMEOUT, connection.greeting()).await, Ok(None));

@@ -104,9 +104,11 @@ async fn serve(
     let (crowd, of_crowd) = mpsc::channel(1);
     let (strangers, of_strangers) = mpsc::channel(1);
     let connections = Connections { few, crowd, strangers };
-    let (open, arrivals) = (OpenConnections::default(), NodePortSlots::default());
+    let open = OpenConnections::default();
+    let arrivals = NodePortSlots::default();
     let turns = Arc::clone(&daemon.turns);
-    let (rejections, daemon_of) = (RejectionLog::default(), Arc::downgrade(&daemon));
+    let rejections = RejectionLog::default();
+    let daemon_of = Arc::downgrade(&daemon);
     let handshaker = Handshaker { tls, daemon: daemon_of, open, arrivals, turns, rejections };
     let handshaker = Arc::new(handshaker);
     let keeping = Arc::clone(&handshaker);

@@ -104,7 +104,8 @@ impl PublicServer {
         transport: Transport,
         address: IpAddr,
     ) {
-        let (start, payer) = (Instant::now(), &Payer::new(address.into()));
+        let start = Instant::now();
+        let payer = &Payer::new(address.into());
         let service = service_fn(|request| async move {
             let mut response =
                 self.respond(request, transport, address.to_canonical(), payer).await;
@@ -171,7 +172,8 @@ impl PublicServer {
     }
 
     fn names(&self) -> Option<Vec<String>> {
-        let (manager, port) = (self.daemon.manager().ok()?, self.daemon.meters().clients.port()?);
+        let manager = self.daemon.manager().ok()?;
+        let port = self.daemon.meters().clients.port()?;
         manager
             .consensus()
             .with_state(|state| Some(port.names(&state.node(manager.node_id())?.addr)))

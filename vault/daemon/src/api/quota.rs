@@ -335,12 +335,15 @@ mod tests {
     // Covers cases 50, 52 in docs/attacks.md.
     #[tokio::test]
     async fn quota_is_shared_by_a_callers_calls() {
-        let (quotas, longest) = (Quotas::default(), 4 << 20);
-        let (one, other) = (LimitKey::User(1), LimitKey::User(2));
+        let quotas = Quotas::default();
+        let longest = 4 << 20;
+        let one = LimitKey::User(1);
+        let other = LimitKey::User(2);
         let mut all = Vec::new();
         for _ in 0..CALLER_QUOTA_KIB / (longest >> 10) {
             // Split the header across two chunks.
-            let (first, second) = (head(longest)[..2].to_vec(), head(longest)[2..].to_vec());
+            let first = head(longest)[..2].to_vec();
+            let second = head(longest)[2..].to_vec();
             let (heard, reserved) = feed(&quotas, one, vec![first, second]).await;
             assert_eq!(heard, Ok(()));
             all.push(reserved);
@@ -360,7 +363,9 @@ mod tests {
     // Covers case 50 in docs/attacks.md.
     #[tokio::test]
     async fn unread_responses_count_against_the_quota() {
-        let (quotas, key, large) = (Quotas::default(), LimitKey::User(1), 4 << 20);
+        let quotas = Quotas::default();
+        let key = LimitKey::User(1);
+        let large = 4 << 20;
         let answered = async || {
             let (_, reserved) =
                 quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
@@ -408,8 +413,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_message_deadline_includes_admission_time() {
-        let (terms, silence) =
-            (CallLimits { is_prompt: true, ..TERMS }, Body::new(ScriptedBody(Vec::new())));
+        let terms = CallLimits { is_prompt: true, ..TERMS };
+        let silence = Body::new(ScriptedBody(Vec::new()));
         let begun = Instant::now();
         let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, silence).unwrap();
         sleep_until(begun + MESSAGE_RECEIVE_TIMEOUT / 2).await;

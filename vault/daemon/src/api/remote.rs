@@ -323,7 +323,8 @@ impl RemoteServer {
 
     async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<Arrival> {
         set_options(&stream).ok()?;
-        let (deadline, mut first) = (Instant::now() + HANDSHAKE_DEADLINE, [0]);
+        let deadline = Instant::now() + HANDSHAKE_DEADLINE;
+        let mut first = [0];
         timeout_at(deadline, stream.peek(&mut first)).await.ok()?.ok()?;
         if first != [TLS_HANDSHAKE_RECORD] {
             return Some(Arrival::Plain(stream));
@@ -380,7 +381,8 @@ async fn relay(
             (Some(true), None) | (None, _) => {}
         }
     };
-    let ((mut from_client, mut to_client), (mut from_us, mut to_us)) = (split(stream), split(ours));
+    let (mut from_client, mut to_client) = split(stream);
+    let (mut from_us, mut to_us) = split(ours);
     let carrying = async {
         // When either direction ends, close both. Poll the response direction first, because a
         // server may respond and close without reading the whole request.
@@ -406,7 +408,8 @@ mod tests {
     #[tokio::test]
     async fn accept_waits_at_the_connection_limit() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let (at, open) = (listener.local_addr().unwrap(), Arc::new(Semaphore::new(1)));
+        let at = listener.local_addr().unwrap();
+        let open = Arc::new(Semaphore::new(1));
         let _clients =
             [TcpStream::connect(at).await.unwrap(), TcpStream::connect(at).await.unwrap()];
         let (stream, _, permit) = accept(&listener, &open).await.unwrap();

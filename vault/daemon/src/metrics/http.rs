@@ -84,7 +84,8 @@ where
         let Ok(permit) = Arc::clone(&open).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (answer, answers) = (Arc::clone(&answer), Arc::clone(&answers));
+                let answer = Arc::clone(&answer);
+                let answers = Arc::clone(&answers);
                 while serving.try_join_next().is_some() {}
                 asking.retain(|one| !one.is_closed());
                 if asking.len() >= WAITING_MAX {

@@ -319,7 +319,8 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
 }
 
 fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let (state, facts) = (&health.view.state, &health.facts);
+    let state = &health.view.state;
+    let facts = &health.facts;
     text.gauge(
         of("coffer_values_memory_bytes", "Memory used by secrets, configs and services."),
         number(facts.memory_used),
@@ -394,7 +395,8 @@ fn expiry(text: &mut MetricsWriter, health: &ClusterHealth) {
 }
 
 fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
-    let (workload, troubles) = (health.view.state.workload(), &health.facts.certificates);
+    let workload = health.view.state.workload();
+    let troubles = &health.facts.certificates;
     let family = of("coffer_workload_certificates", "Workload certificates that have not expired.");
     text.gauge(family, count(workload.records.unexpired_count()));
     let family = of(

@@ -23,7 +23,8 @@ pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
 
 /// Converts an integer to a sample value. Integers above 2^53 lose precision.
 pub(super) fn number(value: u64) -> f64 {
-    let (high, low) = (u32::try_from(value >> 32), u32::try_from(value & 0xffff_ffff));
+    let high = u32::try_from(value >> 32);
+    let low = u32::try_from(value & 0xffff_ffff);
     f64::from(high.unwrap_or_default()) * 4_294_967_296.0 + f64::from(low.unwrap_or_default())
 }
 

@@ -67,7 +67,8 @@ impl Daemon {
     pub(crate) async fn preview_force(&self) -> Result<ForcePreview, ForceError> {
         let manager = self.manager_to_recover()?;
         let replies = require_lost(&manager).await?;
-        let (view, standing) = (manager.consensus().view(), manager.consensus().raft_status());
+        let view = manager.consensus().view();
+        let standing = manager.consensus().raft_status();
         if view.state.node(manager.node_id()).is_none() {
             return Err(ForceError::NotInACluster);
         }
@@ -76,7 +77,8 @@ impl Daemon {
             let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
             let has_unknown_key = !is_known && replies.iter().any(|reply| reply.addr == addr);
             let hostname = view.state.node(peer.id).map(|node| node.hostname.clone());
-            let (node_id, hostname) = (peer.id.to_string(), hostname.unwrap_or_default());
+            let node_id = peer.id.to_string();
+            let hostname = hostname.unwrap_or_default();
             ProbedManager {
                 node_id,
                 hostname,
@@ -85,7 +87,8 @@ impl Daemon {
                 has_unknown_key,
             }
         });
-        let (term, last_index) = (standing.term, standing.last_index);
+        let term = standing.term;
+        let last_index = standing.last_index;
         Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })
     }
 

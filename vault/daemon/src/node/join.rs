@@ -179,7 +179,8 @@ async fn join_in(
     let own = KeyAndCsr::generate(&entropy::source())?;
     let ((contact, roots), (claim, chain)) = obtain_certificate(&joining, token.root, &own).await?;
     let credentials = Credentials { chain, key: Zeroizing::new(own.key.expose().to_vec()), roots };
-    let (node, cluster) = (NodeId::parse(&claim.node)?, ClusterId::parse(&claim.cluster)?);
+    let node = NodeId::parse(&claim.node)?;
+    let cluster = ClusterId::parse(&claim.cluster)?;
     let channel = contact.dial(addr, &credentials, cluster).await?;
     if claim.role == Role::Manager {
         let files = enroll_manager(folder, node, credentials, channel, &joining.place).await?;
@@ -206,10 +207,12 @@ pub(crate) async fn promoted(
     coffer_manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
     rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
-    let (node, addrs) = (worker.node_id(), worker.known().managers);
+    let node = worker.node_id();
+    let addrs = worker.known().managers;
     let mut tried = Err(JoinError::InvalidResponse("no manager is known"));
     for Peer { addr, .. } in addrs {
-        let (folder, credentials) = (home.folder(DRAFT)?, worker.credentials()?);
+        let folder = home.folder(DRAFT)?;
+        let credentials = worker.credentials()?;
         tried = match dial(worker.client()?, &addr).await {
             Ok(channel) => enroll_manager(folder, node, credentials, channel, place).await,
             Err(error) => Err(error),
@@ -257,7 +260,8 @@ pub(crate) fn demoted(
 
 /// Returns the other managers with their node keys, and the addresses at which they are dialed.
 fn other_managers(manager: &Manager) -> Vec<ListedManager> {
-    let (state, own) = (manager.consensus().view().state, manager.node_id());
+    let state = manager.consensus().view().state;
+    let own = manager.node_id();
     // Until this manager's own record has been replicated here, its state is older than the list of
     // managers that it received when it joined.
     let mut managers = if state.index() >= manager.membership().raft_id {
@@ -333,7 +337,8 @@ async fn obtain_certificate(
         let issued = certificate(contact.channel.clone(), joining, &roots, own).await?;
         Ok(((contact, roots), issued))
     };
-    let (mut tries, start) = (Attempts(1), Instant::now());
+    let mut tries = Attempts(1);
+    let start = Instant::now();
     loop {
         match attempt().await {
             Err(error @ JoinError::Broken(_)) => tries.again(error).await?,
@@ -397,7 +402,8 @@ impl Contact {
     async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
         let asker = ManagerPoller { tls, cluster };
         let newer = asker.ask(addr.to_owned()).await.ok().filter(|answer| {
-            let (node, shown) = ((cluster.as_str(), self.node.as_str()), answer.shown.claim.key);
+            let node = (cluster.as_str(), self.node.as_str());
+            let shown = answer.shown.claim.key;
             rollover::follow(&[self.key], &answer.rollovers, node, shown)
         });
         newer.map_or(self.key, |answer| answer.shown.claim.key)
@@ -416,7 +422,8 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }
     let own = clock::now().secs();
-    let (secs, is_ahead) = (own.abs_diff(theirs), own > theirs);
+    let secs = own.abs_diff(theirs);
+    let is_ahead = own > theirs;
     if secs > JOIN_CLOCKS_APART_SECS_MAX {
         return Err(JoinError::Clock { secs, is_ahead });
     }

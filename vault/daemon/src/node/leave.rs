@@ -115,7 +115,8 @@ impl Daemon {
 }
 
 async fn refusal(manager: &Manager) -> LeaveError {
-    let (own, mut others) = (manager.node_id(), manager.voters());
+    let own = manager.node_id();
+    let mut others = manager.voters();
     let managers = others.len();
     others.retain(|id| *id != own);
     if others.is_empty() && managers > 0 {
@@ -176,7 +177,8 @@ async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
 
 /// Requests this manager's demotion, retrying while there is no leader.
 async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
-    let (id, role) = (manager.node_id(), Some(Role::Worker));
+    let id = manager.node_id();
+    let role = Some(Role::Worker);
     while matches!(manager.require_quorum_without(id).await, Err(Refusal::QuorumLoss)) {
         // Refuse only if the cluster still has a majority to lose. Otherwise, keep trying until the
         // caller's timeout expires.

@@ -52,7 +52,8 @@ pub(super) struct LockedNode {
 
 impl LockedNode {
     pub(super) fn new(is_locked: bool) -> Self {
-        let (tried, calls) = (AsyncMutex::default(), Mutex::new(VecDeque::new()));
+        let tried = AsyncMutex::default();
+        let calls = Mutex::new(VecDeque::new());
         Self { is_locked: AtomicBool::new(is_locked), tried, calls, cancel_command: Notify::new() }
     }
 

@@ -34,7 +34,9 @@ impl Daemon {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
             let update = Action::Node(NodeAction::Update(update(node, &change)?));
-            let (id, name, raft_id) = (node.id, node.name().to_owned(), node.raft_id);
+            let id = node.id;
+            let name = node.name().to_owned();
+            let raft_id = node.raft_id;
             let awaited = |role, index| RoleChange { id, name, index, raft_id, role };
             let may_try = change.expected.is_none() && context.request.is_none() && tries_left > 0;
             manager.judge(&context, &update).await?;

@@ -154,7 +154,8 @@ impl Daemon {
     }
 
     async fn keep_listen_addr(&self, port: &NodePort) -> io::Result<()> {
-        let (home, line) = (home::at(&self.config.state_dir), format!("{}\n", port.local_addr()?));
+        let home = home::at(&self.config.state_dir);
+        let line = format!("{}\n", port.local_addr()?);
         let write =
             move || folder::replace(home.root()?.as_ref(), LISTEN_ADDR_FILE, line.as_bytes());
         simulation::blocking(write).await?

@@ -43,8 +43,10 @@ impl Daemon {
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, founding, limits);
         let restored = Box::pin(restoring).await?;
-        let (manager, locked) = (Arc::new(restored.0), restored.1);
-        let (node_id, recovery_epoch) = (manager.node_id(), manager.membership().recovery_epoch);
+        let manager = Arc::new(restored.0);
+        let locked = restored.1;
+        let node_id = manager.node_id();
+        let recovery_epoch = manager.membership().recovery_epoch;
         tracing::info!(node = %node_id, cluster = %header.cluster, "cluster restored from a backup");
         self.start_manager(Arc::clone(&manager), port).await;
         Ok(RestoredCluster { header, node_id, recovery_epoch, locked })

@@ -105,8 +105,9 @@ fn object(id: String) -> v1::AuditObject {
 /// Encodes a record, including the names of removed objects. The manager that received the query
 /// redacts any names that the caller may not see.
 fn record_to(record: Record) -> v1::AuditRecord {
-    let (call, address, client) =
-        (record.call().to_owned(), record.address(), record.actor.client.as_deref());
+    let call = record.call().to_owned();
+    let address = record.address();
+    let client = record.actor.client.as_deref();
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let objects = record.touched.iter().zip(versions).map(|(id, version)| {
         let removed = record.removed.iter().find(|one| one.id == *id);
@@ -197,7 +198,8 @@ pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
 
 /// Serves the leader's page requests on a worker until the session ends.
 pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
-    let (files, (pages, waiting)) = (Files { audit: Audit::none(), opens }, mpsc::channel(1));
+    let files = Files { audit: Audit::none(), opens };
+    let (pages, waiting) = mpsc::channel(1);
     let mut asked =
         AuditRelayClient::new(channel).serve(ReceiverStream::new(waiting)).await?.into_inner();
     while let Some(question) = asked.message().await? {
@@ -234,7 +236,8 @@ impl Relay {
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
         let gone = || Status::unavailable("the node has no session with the leader");
-        let (worker, (answer, answered)) = (self.0.lock().get(&node).cloned(), oneshot::channel());
+        let worker = self.0.lock().get(&node).cloned();
+        let (answer, answered) = oneshot::channel();
         worker.ok_or_else(gone)?.send((asked, answer)).await.map_err(|_| gone())?;
         answered.await.map_err(|_| gone())
     }

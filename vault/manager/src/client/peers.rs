@@ -85,10 +85,12 @@ pub async fn admit(
     peer_key: KeyPin,
 ) -> Result<Admitted, Status> {
     let ManagerDescription { addr, hostname, engine_version, level, machine: _ } = place.clone();
-    let (level, peer_key) = (level.0, peer_key.0.to_vec());
+    let level = level.0;
+    let peer_key = peer_key.0.to_vec();
     let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
     let answer = ManagersClient::new(channel).admit(request).await?.into_inner();
-    let (unlock_key, version) = (Zeroizing::new(answer.unlock_key), answer.lock_version);
+    let unlock_key = Zeroizing::new(answer.unlock_key);
+    let version = answer.lock_version;
     let locked = match unlock_key.as_slice().try_into() {
         Ok(key) => Some(Locked { key: UnlockKey::new(key), version }),
         Err(_) if unlock_key.is_empty() => None,
@@ -178,13 +180,15 @@ fn listed_from(one: v1::ListedManager) -> Option<ListedManager> {
         .filter(|_| is_place)
         .take(PINS_MAX)
         .map(|key| Some(KeyPin(key.as_slice().try_into().ok()?)));
-    let (id, keys) = (NodeId::parse(&one.node_id).ok()?, keys.collect::<Option<_>>()?);
+    let id = NodeId::parse(&one.node_id).ok()?;
+    let keys = keys.collect::<Option<_>>()?;
     Some(ListedManager { id, raft_id: one.raft_id, addr: one.addr, keys })
 }
 
 pub fn listed_to(one: &ListedManager) -> v1::ListedManager {
     let keys = one.keys.iter().map(|key| key.0.to_vec()).collect();
-    let (node_id, addr) = (one.id.to_string(), one.addr.clone());
+    let node_id = one.id.to_string();
+    let addr = one.addr.clone();
     v1::ListedManager { node_id, raft_id: one.raft_id, addr, keys }
 }
 
@@ -211,7 +215,9 @@ pub(crate) async fn restart_ttl(
     id: &str,
     status: Health,
 ) -> Result<(), Status> {
-    let (serial, id, status) = (serial.to_string(), id.to_owned(), status.as_str().to_owned());
+    let serial = serial.to_string();
+    let id = id.to_owned();
+    let status = status.as_str().to_owned();
     client(dialer, leader).restart_ttl(v1::RestartTtlRequest { serial, id, status }).await.map(drop)
 }
 

@@ -6,7 +6,8 @@ use coffer_proto::swarmkit;
 /// Converts a protocol duration to nanoseconds.
 pub fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
     let swarmkit::Period { seconds, nanos } = time.unwrap_or_default();
-    let (secs, nanos) = (u64::try_from(seconds).unwrap_or(0), u64::try_from(nanos).unwrap_or(0));
+    let secs = u64::try_from(seconds).unwrap_or(0);
+    let nanos = u64::try_from(nanos).unwrap_or(0);
     secs.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 

@@ -246,7 +246,8 @@ fn write_draft(
     let mut counted = HashingWriter { out, bytes: 0, digest: Context::new(&SHA256) };
     let written = write(&mut counted, lock, header, view, ring).and_then(|()| counted.flush());
     written.map_err(failed("writing", draft))?;
-    let (bytes, digest) = (counted.bytes, counted.digest.clone().finish());
+    let bytes = counted.bytes;
+    let digest = counted.digest.clone().finish();
     drop(counted);
     file.sync_all().map_err(failed("flushing", draft))?;
     Ok((bytes, digest))
@@ -335,7 +336,8 @@ mod tests {
     #[test]
     fn pruning_removes_only_this_clusters_oldest_backups() {
         let folder = coffer_testkit::folder();
-        let (own, other) = (ClusterId::from_entropy([1; 17]), ClusterId::from_entropy([2; 17]));
+        let own = ClusterId::from_entropy([1; 17]);
+        let other = ClusterId::from_entropy([2; 17]);
         let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
         let mut kept: Vec<_> = [3, 4].map(|n| name(own, n)).into();
         kept.extend([name(other, 1), "mine.age".into(), format!("{}note.age", name_start(own))]);

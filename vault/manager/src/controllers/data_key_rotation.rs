@@ -181,7 +181,8 @@ async fn begin(
 /// the meantime.
 async fn reseal(manager: &Manager) -> Result<(), RotationError> {
     loop {
-        let (view, ring) = (manager.read().await?, manager.keys().ring());
+        let view = manager.read().await?;
+        let ring = manager.keys().ring();
         let epoch = view.state.epoch();
         if !ring.has(view.state.key_in_use()) {
             return Err(RotationError::KeyGone { epoch: epoch.0 });
@@ -217,7 +218,8 @@ fn next_batch(
             if batch.bytes >= RESEAL_BATCH_BYTES {
                 return Ok(batch.values);
             }
-            let (kind, version_number) = (Kind::of_values(class), version.number);
+            let kind = Kind::of_values(class);
+            let version_number = version.number;
             let context =
                 SealContext { cluster: cluster.id, kind, object, version: version_number };
             let what = SealedAt::Version(class, object, version_number);

@@ -55,7 +55,8 @@ impl Controller for InstanceChecks {
         if !leads || self.watched(&view.state) {
             return Ok(Next::Change);
         }
-        let (ports, now) = (view.state.reserved_ports(&self.own_ports), manager.now());
+        let ports = view.state.reserved_ports(&self.own_ports);
+        let now = manager.now();
         let report = manager.with_check_timers(|timers, now_ms| {
             // An older view might lack an instance whose timer was just updated, and discard it.
             let state = manager.consensus().view().state;

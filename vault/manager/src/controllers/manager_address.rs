@@ -29,8 +29,9 @@ pub async fn announce(
     mut silence: watch::Receiver<Option<Timestamp>>,
 ) {
     let mut warned = false;
-    let (id, given, machine) =
-        (manager.node_id(), description.addr.clone(), description.machine.take());
+    let id = manager.node_id();
+    let given = description.addr.clone();
+    let machine = description.machine.take();
     loop {
         let known = match manager.read().await {
             Ok(view) => view.state.node(id).cloned(),

@@ -49,7 +49,8 @@ async fn watch(manager: &Manager) {
         timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
         manager.dialer().start_raft();
     }
-    let (mut probe_at, mut logged) = (Instant::now(), None);
+    let mut probe_at = Instant::now();
+    let mut logged = None;
     loop {
         let has_leader = manager.consensus().raft_status().leader.is_some();
         if has_leader {
@@ -73,7 +74,8 @@ async fn watch(manager: &Manager) {
 }
 
 async fn hear_from_all_peers(manager: &Manager) {
-    let (mut peers, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    let mut peers = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     loop {
         let rest = &manager.peer_addresses() - &addresses;
         for reply in manager.probe_all(rest, PROBE_TIMEOUT).await {
@@ -95,7 +97,8 @@ fn demotion(manager: &Manager) -> Option<Demotion> {
 }
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
-    let (own, members) = (manager.membership().raft_id, manager.consensus().raft_status().members);
+    let own = manager.membership().raft_id;
+    let members = manager.consensus().raft_status().members;
     let keeps_vote =
         members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_losing_vote);
     let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();

@@ -266,7 +266,8 @@ mod tests {
         is_dead: bool,
     ) -> Vec<MembershipStep> {
         let all: BTreeSet<_> = membership_view.members.iter().map(|one| one.raft_id).collect();
-        let (is_dead, tried) = (Cell::new(is_dead), RefCell::new(Vec::new()));
+        let is_dead = Cell::new(is_dead);
+        let tried = RefCell::new(Vec::new());
         let is_alive = |id: &u64| *id != victim || !is_dead.get();
         let round = || ready(all.iter().copied().filter(is_alive).collect());
         let take = |_, step| {

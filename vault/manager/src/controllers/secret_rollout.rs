@@ -61,7 +61,8 @@ impl Controller for SecretRollout {
 }
 
 async fn take(manager: &Manager, decision: Decision) -> Result<(), CallError> {
-    let (class, failure) = (decision.class, decision.failure.clone());
+    let class = decision.class;
+    let failure = decision.failure.clone();
     manager.act(Action::Secret(SecretAction::EndCanary(Box::new(decision)))).await?;
     match failure {
         None => tracing::info!(%class, "the canary passed: all tasks get the new versions"),

@@ -83,12 +83,14 @@ impl Manager {
     ) -> Result<(Vec<ReadValue>, u64), AccessError> {
         let view = self.read_as(freshness).await?;
         let rights = self.rights(&view.state, &context);
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for (reference, version) in wanted {
             let secret = rights.find_secret(&view.state, Class::Secret, reference);
             let secret = secret.map_err(CallError::from)?;
             let version = secret.resolve(version).ok_or_else(|| {
-                let (name, version) = (secret.name.clone(), version.clone());
+                let name = secret.name.clone();
+                let version = version.clone();
                 CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
             })?;
             bytes += version.sealed.value_len() + secret.name.as_str().len();
@@ -122,8 +124,10 @@ impl Manager {
         by: Fingerprint,
         code: Option<&TokenSecret>,
     ) -> Result<u64, CallError> {
-        let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
-        let (step, policy) = (PolicyChange::Login { session, by, code }, view.state.policy());
+        let code = code.map(|code| self.code_digest(code));
+        let view = self.read().await?;
+        let step = PolicyChange::Login { session, by, code };
+        let policy = view.state.policy();
         let identity = policy.identity_for_ssh_key(by, code, self.now()).map_err(Refusal::from)?;
         self.count(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, step).await
@@ -178,14 +182,13 @@ impl Manager {
         context: RequestContext,
         replaces: bool,
     ) -> Result<(), AccessError> {
-        let (cluster, random) = (self.membership.cluster, entropy::source());
+        let cluster = self.membership.cluster;
+        let random = entropy::source();
         let document = KeyDocument::generate(&random)?;
         let certificate = issuing(self.wall_time())
             .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
-        let (value, place) = (
-            Plaintext::new(document.expose().to_vec()),
-            Cluster::seal_context(cluster, Kind::ApiRootKey),
-        );
+        let value = Plaintext::new(document.expose().to_vec());
+        let place = Cluster::seal_context(cluster, Kind::ApiRootKey);
         for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);

@@ -159,7 +159,8 @@ fn issued(
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
     let pin = KeyPin(*public.digest().bytes());
     cluster.links().into_iter().for_each(|link| certificate.push_str(link));
-    let (expiry_secs, issuer) = (claim.not_after_secs, cluster.signer().generation);
+    let expiry_secs = claim.not_after_secs;
+    let issuer = cluster.signer().generation;
     Ok(Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer })
 }
 
@@ -179,7 +180,8 @@ pub(super) async fn issue_externally(
     request: &[u8],
     public: &PublicKey,
 ) -> Result<Issued, AdmitError> {
-    let (cluster_id, node) = (cluster.id.as_str(), node.as_str());
+    let cluster_id = cluster.id.as_str();
+    let node = node.as_str();
     let wanted = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
     let certificate = external_ca::sign(&cluster.signer(), own, &wanted, request, public).await?;
     Ok(issued(cluster, certificate, role, public)?)
@@ -335,7 +337,8 @@ impl Manager {
             let view = self.read().await?;
             let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
             let value = Plaintext::new(secret.expose().to_vec());
-            let (ring, seal_context) = (self.keys.ring(), Cluster::seal_context(cluster.id, kind));
+            let ring = self.keys.ring();
+            let seal_context = Cluster::seal_context(cluster.id, kind);
             let key = ring.in_use(view.state.key_in_use());
             let sealed = seal(key, &seal_context, entropy::random(), &value);
             match self
@@ -394,7 +397,8 @@ impl Manager {
             (false, true, _) => default_grant(Role::Worker),
             (false, false, None) => Err(AdmitError::Token),
             (false, false, Some(token)) if token.revoked_at.is_some() => {
-                let (id, status) = (token.id, JoinTokenStatus::Revoked);
+                let id = token.id;
+                let status = JoinTokenStatus::Revoked;
                 Err(refuse_token(&Refusal::TokenInvalid { id, status }))
             }
             (false, false, Some(token)) => Ok(JoinGrant {

@@ -99,7 +99,8 @@ impl Manager {
     /// Publishes the heads of the audit chains and sends a checkpoint to the audit sinks. Does
     /// nothing if the heads have not changed, so that an idle cluster writes nothing.
     pub async fn publish_audit(&self) -> Result<(), PublishError> {
-        let (node, keep_secs) = (self.node_id(), self.audit.keep_secs());
+        let node = self.node_id();
+        let keep_secs = self.audit.keep_secs();
         let known = published(&self.read().await?.state, node);
         let Some(reports) = self.audit_reports(known.as_ref()).await? else { return Ok(()) };
         let chains = reports.map(|report| report.chain);
@@ -132,7 +133,8 @@ impl Manager {
             }
             let mut seed = vec![0; 32];
             entropy::fill(&mut seed);
-            let (seed, in_use) = (Plaintext::new(seed), view.state.key_in_use());
+            let seed = Plaintext::new(seed);
+            let in_use = view.state.key_in_use();
             let sealed = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &seed);
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
@@ -156,7 +158,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn heads_are_published_only_when_they_change() {
         let folder = coffer_testkit::folder();
-        let (space, audit) = (Space::watch(folder.path().to_owned()).unwrap(), Settings::default());
+        let space = Space::watch(folder.path().to_owned()).unwrap();
+        let audit = Settings::default();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits {
             memory_budget: 1 << 20,

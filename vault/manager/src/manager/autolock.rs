@@ -98,7 +98,8 @@ impl Manager {
         if !self.cluster_as(Freshness::Newest).await?.wants_autolock() {
             return Err(LockingError::Off);
         }
-        let (kind, key) = (Kind::PendingUnlockKey, unlock_key());
+        let kind = Kind::PendingUnlockKey;
+        let key = unlock_key();
         let rotate = |key| Action::Keys(KeysAction::RotateUnlockKey(key));
         match self.act_with_key(context, kind, &key, rotate).await {
             Err(CallError::Refused(Refusal::OutOfSequence)) => return Err(LockingError::Off),
@@ -144,7 +145,8 @@ impl Manager {
     /// is off.
     pub async fn wait_for_disks(&self) -> Result<LockProgress, LockingError> {
         let state = self.read().await?.state;
-        let (version, deadline) = (state.lock_version(), Instant::now() + DISK_LOCK_TIMEOUT);
+        let version = state.lock_version();
+        let deadline = Instant::now() + DISK_LOCK_TIMEOUT;
         if !self.locking.wait_for_version(version).await {
             return Err(LockingError::DiskTimeout);
         }
@@ -152,7 +154,8 @@ impl Manager {
             let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
             node.map_or(id, |node| node.hostname.clone())
         };
-        let (mut unconfirmed, mut unenrolled) = (Vec::new(), Vec::new());
+        let mut unconfirmed = Vec::new();
+        let mut unenrolled = Vec::new();
         for (id, heard) in self.wait_for_others(version, deadline).await {
             if !has_reached(&heard, version) {
                 unconfirmed.push(name(id));
@@ -218,7 +221,8 @@ impl Manager {
     ) -> Result<(), CallError> {
         let seal_context = Cluster::seal_context(self.membership().cluster, kind);
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
-            let (ring, view) = (self.keys.ring(), self.consensus.view());
+            let ring = self.keys.ring();
+            let view = self.consensus.view();
             let data_key = ring.in_use(view.state.key_in_use());
             let sealed = seal(data_key, &seal_context, entropy::random(), value);
             match self.act_for(context.clone(), action(sealed)).await {

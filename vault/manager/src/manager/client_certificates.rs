@@ -86,8 +86,8 @@ impl ApiPort {
 
     /// Returns the `HOST:PORT` to put in an invitation.
     pub fn invitation_addr(&self, node_addr: &str) -> String {
-        let (host, port) =
-            (self.names(node_addr).into_iter().next().unwrap_or_default(), self.addr.port());
+        let host = self.names(node_addr).into_iter().next().unwrap_or_default();
+        let port = self.addr.port();
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }
@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn own_and_peer_server_keys_are_recognized() {
-        let (one, other) = (Clients::default(), Clients::default());
+        let one = Clients::default();
+        let other = Clients::default();
         one.record_own_key(key(1));
         one.record_own_key(key(2));
         other.record_own_key(key(3));

@@ -47,7 +47,8 @@ impl Enrollment {
     /// Returns why the command would not unlock the disk. Returns `None` if it would, if there is
     /// no command, or if autolock is off.
     pub fn trouble(&self) -> Option<String> {
-        let (command, version) = (self.command.as_ref()?, self.disk_key.unlock_version()?);
+        let command = self.command.as_ref()?;
+        let version = self.disk_key.unlock_version()?;
         match &*command.latest.borrow() {
             Some(latest) if latest.version >= version => latest.failure.clone(),
             Some(_) | None => Some("its unlock command has not finished yet".to_owned()),
@@ -74,7 +75,8 @@ impl Enrollment {
     /// Maintains the copies. Never returns.
     pub(super) async fn maintain(&self) {
         let mut changes = self.upcoming.subscribe();
-        let (mut enrolling, mut enrolling_version) = (Box::pin(self.keep_enrolled()), None);
+        let mut enrolling = Box::pin(self.keep_enrolled());
+        let mut enrolling_version = None;
         loop {
             // Read this before the disk's version, so that a concurrent change cannot hide the new
             // version from both.

@@ -90,7 +90,8 @@ async fn try_urls(
     for url in signer.external {
         let asking = async {
             let tls = to_authority(signer.certificate, own)?;
-            let (addrs, body) = (https::addrs_of(url).await?, Some(body.to_owned()));
+            let addrs = https::addrs_of(url).await?;
+            let body = Some(body.to_owned());
             let answer = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
             let local_secs = clock::now().secs();
             Ok(take(answer.body(), own.map_or(local_secs, |tls| tls.corrected(local_secs)))?)

@@ -57,7 +57,8 @@ impl Files {
         };
         // Try every disk key for each file. If the daemon was interrupted while locking the disk,
         // some files still use the old key.
-        let (own, ring) = (read(node::NAME)?, read(keyring::NAME)?);
+        let own = read(node::NAME)?;
+        let ring = read(keyring::NAME)?;
         let membership = with_any(&disk_key, |key| Membership::parse(key, &own))?;
         let context = membership.context();
         let keyring = with_any(&disk_key, |key| Keyring::parse(key, &context, &ring))?;
@@ -70,7 +71,8 @@ impl Files {
 
     /// Writes all files.
     pub fn write(&self) -> io::Result<()> {
-        let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
+        let folder = self.folder.as_ref();
+        let key = self.disk_key.expose();
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
         replace(folder, disk_key::NAME, &file)?;
         let ring = self.keyring.to_file(key, &self.membership.context(), entropy::random());

@@ -88,7 +88,8 @@ pub(super) async fn start_request(
 
 /// Races the addresses, so that one that drops packets does not use up the caller's time.
 async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
-    let (mut untried, mut racing) = (addrs.iter(), FuturesUnordered::new());
+    let mut untried = addrs.iter();
+    let mut racing = FuturesUnordered::new();
     let mut last_error = io::ErrorKind::NotFound.into();
     loop {
         racing.extend(untried.next().copied().map(Wire::connect));
@@ -112,8 +113,8 @@ mod tests {
         // Linux drops connection requests while a listener's queue is full.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (full, open) =
-            (socket.listen(0).unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let full = socket.listen(0).unwrap();
+        let open = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addrs = [&full, &open].map(|listener| listener.local_addr().unwrap());
         let _queued = TcpStream::connect(addrs[0]).await.unwrap();
         timeout(Duration::from_secs(30), dial(&addrs)).await.unwrap().unwrap();

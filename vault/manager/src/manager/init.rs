@@ -252,7 +252,8 @@ fn unset() -> Meta {
 
 /// Returns the entry in Raft's membership that matches this node's record.
 pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
-    let (addr, keys) = (node.addr.clone(), node.seat.keys());
+    let addr = node.addr.clone();
+    let keys = node.seat.keys();
     ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
 }
 

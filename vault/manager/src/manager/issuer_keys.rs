@@ -81,7 +81,8 @@ impl IssuerKeys {
         if issuer.keys.is_some() {
             return issuer.keys.clone();
         }
-        let (known, now_secs) = (self.known(policy, issuer), clock::now().secs());
+        let known = self.known(policy, issuer);
+        let now_secs = clock::now().secs();
         if force_refresh || !known.borrow().keys.is_fresh(now_secs) {
             let begins = known.send_if_modified(|known| {
                 let begins = !known.is_fetching && known.keys.try_begin_fetch(now_secs);

@@ -93,7 +93,9 @@ impl Manager {
             // node.
             Role::Manager => None,
             Role::Worker => {
-                let (role, ttl_secs, uses_max) = (node.role, Some(ttl_secs), Some(1));
+                let role = node.role;
+                let ttl_secs = Some(ttl_secs);
+                let uses_max = Some(1);
                 let wanted =
                     JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node.id) };
                 Some(self.create_token(RequestContext::default(), wanted).await?.1)

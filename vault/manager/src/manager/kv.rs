@@ -109,7 +109,8 @@ impl Manager {
         check_template(secret.is_some_and(|one| one.is_template), value)
             .map_err(CallError::from)?;
         let form = Form::of(key.id, raw.is_none(), value).map_err(CallError::from)?;
-        let ((number, origin), ring) = (write.imported.unzip(), self.keys.ring());
+        let (number, origin) = write.imported.unzip();
+        let ring = self.keys.ring();
         let number = number.unwrap_or_else(|| secret.map_or(1, |one| one.next));
         let context = self.seal_context(Class::Secret, key.id, number);
         let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);

@@ -96,7 +96,8 @@ impl Manager {
         request: &JwtRequest<'_>,
         per_jwt: RateLimitKind,
     ) -> Result<u64, JwtLoginError> {
-        let (jwt, view) = (Jwt::parse(text)?, self.read().await?);
+        let jwt = Jwt::parse(text)?;
+        let view = self.read().await?;
         let policy = view.state.policy();
         let is_meant = |one: &&Arc<Issuer>| {
             one.url.as_str() == jwt.claimed_issuer()
@@ -176,7 +177,8 @@ impl Manager {
         from: IpAddr,
         token: &AccessToken,
     ) -> Result<u64, CallError> {
-        let (token, view) = (TokenDigest(token.digest()), self.read().await?);
+        let token = TokenDigest(token.digest());
+        let view = self.read().await?;
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now())?;
         self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;

@@ -257,7 +257,8 @@ impl Sessions {
     /// Returns the node status changes that the caller should record.
     fn look(&self, state: &State, standing: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
-        let (managers, roots) = (peers(state), trust_bundle(state));
+        let managers = peers(state);
+        let roots = trust_bundle(state);
         let mut leading = self.leading.lock();
         let leading = leading.get_or_insert_with(|| LeaderSessions {
             presence: Presence::from(now),
@@ -474,7 +475,8 @@ pub async fn send_assignments(manager: Arc<Manager>) {
             let manager = Arc::clone(&manager);
             view.on_other_thread(move |state| manager.sessions().assign(state)).await;
         }
-        let (rest, seen) = (look.end(), moment(&view.state));
+        let rest = look.end();
+        let seen = moment(&view.state);
         drop(view);
         rest.take().await;
         if views.wait_for(|view| moment(&view.state) != seen).await.is_err() {

@@ -103,7 +103,8 @@ pub(crate) async fn replace_trusted_roots(
 ) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
     let with_roots = |of: &Credentials| {
-        let (chain, key) = (of.chain.clone(), Zeroizing::new(of.key.to_vec()));
+        let chain = of.chain.clone();
+        let key = Zeroizing::new(of.key.to_vec());
         Arc::new(Credentials { chain, key, roots: roots.clone() })
     };
     *unwritten = unwritten.as_deref().map(with_roots);

@@ -86,7 +86,8 @@ impl Manager {
     }
 
     fn write_peer_keys(&self, keys: &PeerKeys) -> io::Result<()> {
-        let (disk_key, context) = (self.locking.disk_key.expose(), self.membership.context());
+        let disk_key = self.locking.disk_key.expose();
+        let context = self.membership.context();
         let file = keys.to_file(disk_key, &context, entropy::random());
         replace_and_wipe(self.locking.folder.as_ref(), peer::NAME, &file)
     }

@@ -95,7 +95,8 @@ impl Manager {
     /// Returns the address that this manager announces. It is empty if none is known.
     pub fn announced_address(&self) -> String {
         let advertised = Some(self.probes.0.lock().advertised.clone());
-        let (own, state) = (self.node_id(), self.consensus.view().state);
+        let own = self.node_id();
+        let state = self.consensus.view().state;
         let recorded = || state.node(own).map(|node| node.addr.clone());
         let listed = || self.dialer.address_of(own.as_str()).or_else(recorded);
         advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
@@ -168,7 +169,8 @@ impl Manager {
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
         let members = members.chain([(own.node, own.raft_id)]).collect();
-        let (announced, rollovers) = (self.probed_address(), self.probes.rollovers());
+        let announced = self.probed_address();
+        let rollovers = self.probes.rollovers();
         let start = Instant::now();
         let probed = peers::probe(channel, own, announced, &rollovers, members).await;
         let probed = probed.ok().filter(|probed| probed.node != own.node)?;

@@ -97,7 +97,8 @@ impl RateLimits {
         key: LimitKey,
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
-        let (rate, word) = (what.rate(), what.words());
+        let rate = what.rate();
+        let word = what.words();
         let Buckets { buckets, swept_at_secs } = &mut *self.0.lock();
         if buckets.len() >= PRUNE_THRESHOLD && *swept_at_secs != now_secs {
             *swept_at_secs = now_secs;
@@ -105,7 +106,8 @@ impl RateLimits {
         }
         let bucket = buckets.entry((what, key)).or_insert_with(|| TokenBucket::new(rate, now_secs));
         if !bucket.has_tokens(now_secs) {
-            let (burst, secs) = (rate.burst, rate.every_secs);
+            let burst = rate.burst;
+            let secs = rate.every_secs;
             return Err(RefusalKind::Full.because(format!(
                 "too many {word}: the limit is a burst of {burst}, then one every {secs} s. Try again later"
             )));
@@ -168,7 +170,8 @@ mod tests {
     fn looping_session_leaves_half_of_its_identitys_allowance() {
         let limits = RateLimits::default();
         let taken = [1, 2, 3].map(|n| {
-            let (root, identity) = (LimitKey::Client([n; 32]), LimitKey::User(1));
+            let root = LimitKey::Client([n; 32]);
+            let identity = LimitKey::User(1);
             (0..20_000).filter(|_| limits.take_session_change(root, identity, 0).is_ok()).count()
         });
         assert_eq!(taken, [5_000, 5_000, 0]);

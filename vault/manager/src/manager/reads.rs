@@ -39,7 +39,8 @@ impl Manager {
         let rights = self.rights(state, &context);
         self.record_read(context, state, &rights, vec![(secret.id, number)]).await?;
         let version = secret.version(number).ok_or_else(|| {
-            let (name, version) = (secret.name.clone(), VersionRef::Number(number));
+            let name = secret.name.clone();
+            let version = VersionRef::Number(number);
             Refusal::NoVersion { kind: Class::Secret.into(), name, version }
         })?;
         Ok(self.open_version_with(Class::Secret, secret.id, version, Self::open_plain)?)
@@ -54,10 +55,12 @@ impl Manager {
         rights: &Rights,
         versions: Vec<(ObjectId, u32)>,
     ) -> Result<u64, CallError> {
-        let (actor, now) = (context.actor.clone().unwrap_or(Actor::CLUSTER), self.now());
+        let actor = context.actor.clone().unwrap_or(Actor::CLUSTER);
+        let now = self.now();
         let key = ReadKey::new(&actor, rights.identity().map(|one| one.id), versions.clone());
         let readable = state.require_readable(&versions, now);
-        let (count, action) = (versions.len(), Action::Secret(SecretAction::Read(versions)));
+        let count = versions.len();
+        let action = Action::Secret(SecretAction::Read(versions));
         state.judge(rights, &action, now).and(readable)?;
         let attribute = || {
             let needs = state.needs(&action, now);

@@ -231,7 +231,8 @@ impl Manager {
     /// certificate is an empty string if only an external CA has the key needed to sign it.
     fn cross(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
         let random = entropy::source();
-        let (old_pem, new_pem) = (cluster.root_certificate.as_str(), new.certificate.as_str());
+        let old_pem = cluster.root_certificate.as_str();
+        let new_pem = new.certificate.as_str();
         let old_key = cluster.root_key.as_ref();
         let old_key = old_key.map(|_| self.open_root(cluster, cluster.roots.generation));
         let old_key = old_key.transpose()?;
@@ -299,7 +300,9 @@ impl Manager {
         let signer = Signer { certificate, key: None, external, ..cluster.signer() };
         let own = KeyDocument::generate(&entropy::source())?;
         let (request, public) = request(&own)?;
-        let (cluster, node, role) = (cluster.id.as_str(), self.node_id(), Role::Worker);
+        let cluster = cluster.id.as_str();
+        let node = self.node_id();
+        let role = Role::Worker;
         let wanted = RequestedIdentity { cluster, node: node.as_str(), role };
         external_ca::sign(&signer, Some(self.tls.as_ref()), &wanted, request.as_bytes(), &public)
             .await?;

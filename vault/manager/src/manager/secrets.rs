@@ -103,9 +103,12 @@ impl Manager {
             let form = Form::of(id, draft.is_object, &draft.value)?;
             let sealed = seal(key, &seal_context, nonce, &draft.value);
             let NewSecret { name, labels, limit, is_template, driver, .. } = draft;
-            let (name, labels, limit, is_template) =
-                (name.clone(), labels.clone(), *limit, *is_template);
-            let (driver, expiry) = (driver.clone(), draft.expiry);
+            let name = name.clone();
+            let labels = labels.clone();
+            let limit = *limit;
+            let is_template = *is_template;
+            let driver = driver.clone();
+            let expiry = draft.expiry;
             Ok(NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form })
         };
         drafts.iter().zip(&drawn).map(seal_one).collect()
@@ -159,11 +162,14 @@ impl Manager {
         let seal_one = |version: &NextVersion| {
             let object = rights.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
-            let (id, number) = (object.id, object.next);
+            let id = object.id;
+            let number = object.next;
             let seal_context = self.seal_context(class, id, number);
             let form = Form::of(id, version.is_object, &version.value)?;
             let sealed = seal(key, &seal_context, entropy::random(), &version.value);
-            let (label, expires, expected) = (label.cloned(), version.expires, version.expected);
+            let label = label.cloned();
+            let expires = version.expires;
+            let expected = version.expected;
             Ok(NewVersion { id, number, sealed, form, activate, canary, label, expires, expected })
         };
         versions.iter().map(seal_one).collect()

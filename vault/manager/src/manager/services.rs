@@ -47,7 +47,8 @@ impl Manager {
         ) {
             refuse_stale_pins(&service, &spec)?;
         }
-        let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
+        let id = service.id;
+        let expected = expected.or(Some(service.meta.version_index));
         let update = UpdateService { id, expected, spec: Box::new(spec) };
         self.change(context, vec![id.object()], Action::Service(ServiceAction::Update(update)))
             .await
@@ -61,7 +62,8 @@ impl Manager {
         expected: Option<u64>,
     ) -> Result<Changed, CallError> {
         let service = self.find_service(&context, reference).await?;
-        let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
+        let id = service.id;
+        let expected = expected.or(Some(service.meta.version_index));
         self.change(
             context,
             vec![id.object()],
@@ -95,7 +97,8 @@ impl Manager {
         reference: &str,
     ) -> Result<(usize, BTreeSet<String>), CallError> {
         let state = self.read().await?.state;
-        let (mut changes, mut engines) = (Vec::new(), BTreeSet::new());
+        let mut changes = Vec::new();
+        let mut engines = BTreeSet::new();
         for task in state.stopping_tasks(reference) {
             match state.node(task.node).filter(|node| node.engine.is_some()) {
                 Some(engine) => drop(engines.insert(engine.hostname.clone())),

@@ -113,7 +113,8 @@ impl UnlockCommand {
         folder: Arc<dyn Folder>,
         disk_key::Locked { key, version }: &disk_key::Locked,
     ) -> Result<(), UnlockCommandError> {
-        let (copy, name) = (self.encrypt(key).await?, unlock_copies::name(*version));
+        let copy = self.encrypt(key).await?;
+        let name = unlock_copies::name(*version);
         simulation::blocking(move || replace(folder.as_ref(), &name, &copy)).await??;
         tracing::info!(version, "stored an encrypted copy of the unlock key");
         Ok(())

@@ -179,8 +179,8 @@ impl Manager {
         context: &RequestContext,
         asked: &SignRequest,
     ) -> Result<CertificateRequest, AccessRefusal> {
-        let (rights, profile) =
-            (self.rights(state, context), state.workload().profile(&asked.profile));
+        let rights = self.rights(state, context);
+        let profile = state.workload().profile(&asked.profile);
         let service =
             asked.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&asked.names));
         let mut needs = RequiredRight::to_certify(&asked.profile, service.as_deref());
@@ -225,7 +225,8 @@ impl Manager {
         request: &CertificateRequest,
         key: &SubjectKey,
     ) -> Result<Signed, CertError> {
-        let (authority, now) = (authority_of(state)?, self.wall_time());
+        let authority = authority_of(state)?;
+        let now = self.wall_time();
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.allow(request)?;
         let mut record = Record {
@@ -252,8 +253,10 @@ impl Manager {
         };
         let leaf = self.with_signer(state, authority.signer(), |signer| signer.leaf(&plan, key))?;
         record.expiry_secs = leaf.not_after_secs;
-        let (chain, roots) = (authority.chain(&leaf.pem, authority.signer()), authority.bundle());
-        let (issuer_path, is_shortened) = (authority.path(authority.signer()), leaf.is_shortened);
+        let chain = authority.chain(&leaf.pem, authority.signer());
+        let roots = authority.bundle();
+        let issuer_path = authority.path(authority.signer());
+        let is_shortened = leaf.is_shortened;
         Ok(Signed { record, leaf: leaf.pem, chain, roots, issuer_path, is_shortened })
     }
 
@@ -270,8 +273,8 @@ impl Manager {
     /// Seals a key for `Workload::keys`, under a new ID.
     pub(super) fn seal_workload_key(&self, state: &State, key: &[u8]) -> (ObjectId, Sealed) {
         let id = ObjectId::from_entropy(entropy::random());
-        let (ring, context) =
-            (self.keys.ring(), Workload::seal_context(self.membership.cluster, id));
+        let ring = self.keys.ring();
+        let context = Workload::seal_context(self.membership.cluster, id);
         let value = Plaintext::new(key.to_vec());
         (id, seal(ring.in_use(state.key_in_use()), &context, entropy::random(), &value))
     }

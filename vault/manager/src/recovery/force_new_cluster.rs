@@ -72,7 +72,8 @@ pub async fn force_new_cluster(
         last_index = found.last_index,
         "forcing a new cluster from this manager's data; the other managers are fenced off"
     );
-    let (new, old) = (state_dir.join(DRAFT), state_dir.join(CLUSTER));
+    let new = state_dir.join(DRAFT);
+    let old = state_dir.join(CLUSTER);
     renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
     RealFolder::open(state_dir)?.flush()?;
     // After the swap, the draft directory holds the old cluster.

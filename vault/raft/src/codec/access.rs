@@ -224,7 +224,8 @@ pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, Code
 /// Encodes a session. The session refers to its JWT login by index, because a login can be long and
 /// can have thousands of sessions.
 fn session_to(identity: &Identity, session: &Session) -> stored::Session {
-    let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
+    let key = session.key.bytes().to_vec();
+    let until = session.until.nanos();
     let groups = session.groups.iter().map(ToString::to_string).collect();
     let lease = session.lease.map(leases::lease_to);
     let mut stored = stored::Session { key, until, groups, lease, ..stored::Session::default() };
@@ -250,7 +251,8 @@ fn session_from(identity: &Identity, session: &stored::Session) -> Result<Sessio
         (_, Some(token)) => SessionOrigin::Token(token.digest),
         _ => SessionOrigin::SshKey(Fingerprint(digest(&session.by)?)),
     };
-    let (key, until) = (key_from(&session.key)?, Timestamp::from_nanos(session.until));
+    let key = key_from(&session.key)?;
+    let until = Timestamp::from_nanos(session.until);
     let lease = session.lease.as_ref().map(leases::lease_from).transpose()?;
     Ok(Session { key, by, until, lease, groups: subjects_from(&session.groups)? })
 }

@@ -87,7 +87,8 @@ fn step_to(step: &ClientStep) -> Step {
         ClientStep::ChangeKey(key) => Step::ChangeKey(public_to(key)),
         ClientStep::Order(id, contents) => Step::Order(contents_to(*id, contents)),
         ClientStep::DeactivateAuthorization(order, position) => {
-            let (order, position) = (order.to_string(), u32::from(*position));
+            let order = order.to_string();
+            let position = u32::from(*position);
             Step::DeactivateAuthorization(stored::AcmeAuthorization { order, position })
         }
         ClientStep::Finalize { order, record, chain } => Step::Finalize(stored::AcmeCertificate {

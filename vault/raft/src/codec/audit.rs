@@ -26,7 +26,8 @@ pub(super) fn step_to(step: &AuditChange) -> Stored {
 }
 
 pub(super) fn publish_from(one: stored::AuditManager) -> Result<AuditChange, CodecError> {
-    let (node, reports) = (NodeId::parse(&one.node)?, Box::new(reports_from(&one.chains)?));
+    let node = NodeId::parse(&one.node)?;
+    let reports = Box::new(reports_from(&one.chains)?);
     Ok(AuditChange::Publish { node, keep_secs: one.keep_secs, reports })
 }
 
@@ -96,8 +97,10 @@ fn finding_to(finding: &Finding) -> stored::AuditFinding {
         Loss::Rewritten(number) => (2, number),
         Loss::Dropped(number) => (3, number),
     };
-    let (node, hostname) = (finding.node.to_string(), finding.hostname.clone());
-    let (log, at) = (finding.log.name().to_owned(), finding.at.nanos());
+    let node = finding.node.to_string();
+    let hostname = finding.hostname.clone();
+    let log = finding.log.name().to_owned();
+    let at = finding.at.nanos();
     stored::AuditFinding { node, hostname, log, loss, number, at }
 }
 
@@ -109,7 +112,8 @@ fn finding_from(one: stored::AuditFinding) -> Result<Finding, CodecError> {
         _ => return Err(CodecError::Range { field: "loss" }),
     };
     let log = Log::parse(&one.log).ok_or(CodecError::Range { field: "log" })?;
-    let (node, at) = (NodeId::parse(&one.node)?, Timestamp::from_nanos(one.at));
+    let node = NodeId::parse(&one.node)?;
+    let at = Timestamp::from_nanos(one.at);
     Ok(Finding { node, hostname: one.hostname, log, loss, at })
 }
 
@@ -121,7 +125,8 @@ mod tests {
 
     #[test]
     fn audit_heads_round_trip() {
-        let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::from_nanos(9));
+        let node = NodeId::from_entropy([1; 17]);
+        let at = Timestamp::from_nanos(9);
         let head = Head { number: 5, digest: [2; 32] };
         let chain = Chain { first: 3, first_at: at, head, broken_at: 4 };
         let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at };

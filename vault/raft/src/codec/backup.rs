@@ -35,7 +35,8 @@ fn completed_to(completed: CompletedBackup) -> stored::CompletedBackup {
 }
 
 fn completed_from(completed: stored::CompletedBackup) -> Result<CompletedBackup, CodecError> {
-    let (node, at) = (NodeId::parse(&completed.node)?, Timestamp::from_nanos(completed.at));
+    let node = NodeId::parse(&completed.node)?;
+    let at = Timestamp::from_nanos(completed.at);
     Ok(CompletedBackup { node, at, index: completed.index, bytes: completed.bytes })
 }
 
@@ -46,7 +47,8 @@ fn failed_to(failed: &FailedBackup) -> stored::BackupFailed {
 
 fn failed_from(failed: stored::BackupFailed) -> Result<FailedBackup, CodecError> {
     let stored::BackupFailed { node, at, reason, consecutive } = failed;
-    let (node, at) = (NodeId::parse(&node)?, Timestamp::from_nanos(at));
+    let node = NodeId::parse(&node)?;
+    let at = Timestamp::from_nanos(at);
     Ok(FailedBackup { node, at, reason, consecutive })
 }
 
@@ -82,7 +84,8 @@ pub(super) fn step_to(step: &BackupChange) -> Stored {
             use stored::report_backup::Outcome;
             let outcome = match outcome {
                 Ok((index, bytes)) => {
-                    let (index, bytes) = (*index, *bytes);
+                    let index = *index;
+                    let bytes = *bytes;
                     Outcome::Completed(stored::CompletedBackup {
                         index,
                         bytes,
@@ -91,7 +94,8 @@ pub(super) fn step_to(step: &BackupChange) -> Stored {
                 }
                 Err(reason) => Outcome::Failed(reason.clone()),
             };
-            let (pending, outcome) = (Some(pending_to(*pending)), Some(outcome));
+            let pending = Some(pending_to(*pending));
+            let outcome = Some(outcome);
             Stored::ReportBackup(stored::ReportBackup { pending, outcome })
         }
     }

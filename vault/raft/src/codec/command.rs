@@ -255,7 +255,8 @@ fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
 
 fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
     let DestroyVersion { id, number, is_forced } = one;
-    let (class, id) = (class_to(class), id.to_string());
+    let class = class_to(class);
+    let id = id.to_string();
     stored::DestroyVersion { class, id, number: *number, force: *is_forced }
 }
 
@@ -281,12 +282,14 @@ fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
 
 fn use_epoch_to(next: &UseEpoch) -> Stored {
     let UseEpoch { epoch, digest, fulfils } = next;
-    let (digest, fulfils) = (digest_to(*digest), fulfils.clone());
+    let digest = digest_to(*digest);
+    let fulfils = fulfils.clone();
     Stored::UseKey(stored::UseKey { epoch: epoch.0, digest, fulfils })
 }
 
 fn use_key_from(key: stored::UseKey) -> Result<UseEpoch, CodecError> {
-    let (epoch, digest) = (Epoch(key.epoch), digest_from(&key.digest)?);
+    let epoch = Epoch(key.epoch);
+    let digest = digest_from(&key.digest)?;
     Ok(UseEpoch { epoch, digest, fulfils: key.fulfils })
 }
 
@@ -447,7 +450,9 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
 }
 
 fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
-    let (id, number, is_forced) = (ObjectId::parse(&one.id)?, one.number, one.force);
+    let id = ObjectId::parse(&one.id)?;
+    let number = one.number;
+    let is_forced = one.force;
     Ok(Action::Secret(SecretAction::DestroyVersion(
         class_from(one.class)?,
         DestroyVersion { id, number, is_forced },
@@ -491,7 +496,8 @@ fn resealed_to(value: &Resealed) -> stored::Resealed {
     use stored::resealed::What;
     let what = match value.what {
         SealedAt::Version(class, id, number) => {
-            let (class, id) = (class_to(class), id.to_string());
+            let class = class_to(class);
+            let id = id.to_string();
             What::Version(stored::VersionAt { class, id, number })
         }
         SealedAt::Own(kind) => What::Own(u32::from(kind.number())),

@@ -25,7 +25,8 @@ use super::{CodecError, needed};
 pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
     let (key, action) = match action {
         KvAction::Put(put) => {
-            let (sealed, fields) = (Some(sealed_to(&put.sealed)), put.form.to_stored());
+            let sealed = Some(sealed_to(&put.sealed));
+            let fields = put.form.to_stored();
             let origin = put.origin.map(|one| stored::KvOrigin {
                 created_at: one.created_at.nanos(),
                 deleted_at: one.deleted_at.map(Timestamp::nanos),
@@ -69,8 +70,8 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
             (None, Stored::ConfigureMount(change))
         }
         KvAction::Unmount(name, ids) => {
-            let (name, ids) =
-                (name.as_str().to_owned(), ids.iter().map(ToString::to_string).collect());
+            let name = name.as_str().to_owned();
+            let ids = ids.iter().map(ToString::to_string).collect();
             (None, Stored::Unmount(stored::KvUnmount { name, ids }))
         }
     };
@@ -98,7 +99,8 @@ pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecErr
                 deleted_at: one.deleted_at.map(Timestamp::from_nanos),
                 is_destroyed: one.is_destroyed,
             });
-            let (sealed, form) = (sealed_from(sealed)?, form_from(fields)?);
+            let sealed = sealed_from(sealed)?;
+            let form = form_from(fields)?;
             KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas, origin }))
         }
         Stored::Delete(one) => KvAction::Mark(key()?, Mark::Delete, one.numbers),
@@ -159,8 +161,8 @@ pub(super) fn restore_mount(
 ) -> Result<(), CodecError> {
     let stored::KvMount { name, description, limit, cas_required, delete_after_secs, refresh_secs } =
         mount;
-    let (limit, rules) =
-        (VersionLimit::from_setting(limit)?, WriteRules { cas_required, delete_after_secs });
+    let limit = VersionLimit::from_setting(limit)?;
+    let rules = WriteRules { cas_required, delete_after_secs };
     state.mount(
         name_from(&name)?,
         Mount { description: description.into(), limit, rules, refresh_secs },

@@ -116,7 +116,8 @@ pub(super) fn description_to(id: NodeId, said: &WorkerDescription) -> stored::De
 
 pub(super) fn description_from(said: stored::DescribeNode) -> Result<Action, CodecError> {
     let stored::DescribeNode { id, hostname, engine_version, level, machine } = said;
-    let (level, machine) = (advertised(level), machine_from(machine)?);
+    let level = advertised(level);
+    let machine = machine_from(machine)?;
     let said = WorkerDescription { hostname, engine_version, level, machine };
     Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(said))))
 }
@@ -212,7 +213,8 @@ pub(super) fn proven_from(proven: &stored::RetireOldKeys) -> Result<Action, Code
 
 pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::DescribeManager {
     let ManagerDescription { addr, hostname, engine_version, level, machine } = place.clone();
-    let (level, machine) = (level_to(level), machine.as_ref().and_then(machine_to));
+    let level = level_to(level);
+    let machine = machine.as_ref().and_then(machine_to);
     stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
 

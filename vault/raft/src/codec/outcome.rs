@@ -69,7 +69,8 @@ fn version_to(
     version: impl ToString,
     why: &str,
 ) -> stored::VersionRefusal {
-    let (name, version) = (name.to_string(), version.to_string());
+    let name = name.to_string();
+    let version = version.to_string();
     stored::VersionRefusal { kind: kind_to(kind), name, version, why: why.to_owned() }
 }
 
@@ -91,7 +92,8 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::Ambiguous(object_to(*kind, reference, *matches))
         }
         Refusal::AmbiguousNode { reference, nodes } => {
-            let (reference, nodes) = (reference.clone(), nodes.clone());
+            let reference = reference.clone();
+            let nodes = nodes.clone();
             StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes })
         }
         Refusal::RootOnly { what } => StoredRefusal::RootOnly(what.clone()),
@@ -113,8 +115,11 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::VersionNeeded(version_to(*kind, name, number, why))
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
-            let (kind, name) = (kind_to(*kind), name.to_string());
-            let (number, others, holders) = (*number, *others, holders_to(holders));
+            let kind = kind_to(*kind);
+            let name = name.to_string();
+            let number = *number;
+            let others = *others;
+            let holders = holders_to(holders);
             StoredRefusal::VersionHeld(stored::HeldRefusal { kind, name, number, holders, others })
         }
         Refusal::TooManyLabels { kind, name } => {
@@ -148,12 +153,15 @@ fn in_use_to(
     services: &[String],
     why: Option<String>,
 ) -> StoredRefusal {
-    let (kind, name, services) = (kind_to(kind), name.to_string(), services.to_vec());
+    let kind = kind_to(kind);
+    let name = name.to_string();
+    let services = services.to_vec();
     StoredRefusal::InUse(stored::InUse { kind, name, services, why })
 }
 
 fn in_use_from(used: stored::InUse) -> Result<Refusal, CodecError> {
-    let (kind, name) = (kind_from(used.kind)?, SecretName::parse_stored(&used.name)?);
+    let kind = kind_from(used.kind)?;
+    let name = SecretName::parse_stored(&used.name)?;
     Ok(match used.why {
         Some(why) => Refusal::BreaksGrants { kind, name, why, services: used.services },
         None => Refusal::InUse { kind, name, services: used.services },
@@ -207,7 +215,8 @@ fn alike_from(one: stored::AmbiguousNode) -> Refusal {
 }
 
 fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
-    let (name, node) = (SecretName::parse, NodeId::parse);
+    let name = SecretName::parse;
+    let node = NodeId::parse;
     Ok(match refusal.refusal.ok_or(CodecError::UnknownAction)? {
         StoredRefusal::ClusterExists(_) => Refusal::ClusterExists,
         StoredRefusal::NoCluster(_) => Refusal::NoCluster,

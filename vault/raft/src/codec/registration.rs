@@ -42,7 +42,8 @@ pub(super) fn record_to(record: &Registration) -> stored::Registration {
 }
 
 pub(super) fn record_from(record: stored::Registration) -> Result<Registration, CodecError> {
-    let (id, name) = (ObjectId::parse(&record.owner_id)?, access::subject_from(&record.owner)?);
+    let id = ObjectId::parse(&record.owner_id)?;
+    let name = access::subject_from(&record.owner)?;
     Ok(Registration {
         serial: ObjectId::parse(&record.serial)?,
         owner: Owner { id, name },

@@ -100,7 +100,8 @@ pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
 
 pub(super) fn trust_from(trust: stored::NodeTrust) -> NodeTrust {
     let stored::NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs } = trust;
-    let (issuer, ack) = (generation_from(issuer), ack.map(ack_from));
+    let issuer = generation_from(issuer);
+    let ack = ack.map(ack_from);
     NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs }
 }
 
@@ -227,7 +228,8 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
     let step = match step {
         RotationStep::Begin(begin) => Stored::Begin(begin_to(begin)),
         RotationStep::Enter(id, phase) => {
-            let (id, phase) = (*id, number(&PHASES, *phase));
+            let id = *id;
+            let phase = number(&PHASES, *phase);
             Stored::Enter(stored::EnterRoot { id, phase })
         }
         RotationStep::RequestRenewal(id, nodes) => {
@@ -235,14 +237,17 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
             Stored::RequestRenewal(stored::RequestRootRenewal { id: *id, nodes })
         }
         RotationStep::Acknowledge(node, ack) => {
-            let (node, ack) = (node.to_string(), Some(ack_to(*ack)));
+            let node = node.to_string();
+            let ack = Some(ack_to(*ack));
             Stored::Acknowledge(stored::AcknowledgeRoot { node, ack })
         }
         RotationStep::Abort(id) => Stored::Abort(*id),
         RotationStep::Finish(id, phase, tokens) => {
-            let (id, phase) = (*id, number(&PHASES, *phase));
+            let id = *id;
+            let phase = number(&PHASES, *phase);
             let token = |at: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[at]));
-            let (worker_token, manager_token) = (token(0), token(1));
+            let worker_token = token(0);
+            let manager_token = token(1);
             Stored::Finish(stored::FinishRoot { id, phase, worker_token, manager_token })
         }
         RotationStep::SignBy(external) => {

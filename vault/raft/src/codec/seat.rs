@@ -87,7 +87,9 @@ mod tests {
 
     #[test]
     fn peer_key_and_demotion_changes_round_trip() {
-        let (id, old, new) = (NodeId::from_entropy([1; 17]), KeyPin([1; 32]), KeyPin([2; 32]));
+        let id = NodeId::from_entropy([1; 17]);
+        let old = KeyPin([1; 32]);
+        let new = KeyPin([2; 32]);
         for change in [
             SeatChange::Admit { replaces: None, key: new },
             SeatChange::Admit { replaces: Some(old), key: new },

@@ -158,7 +158,8 @@ fn status() -> TaskStatus {
 
 /// Returns one action of each kind, with the name of its golden file.
 fn actions() -> Vec<(&'static str, Action)> {
-    let (service, task) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([6; 17]));
+    let service = ServiceId::from_entropy([5; 17]);
+    let task = TaskId::from_entropy([6; 17]);
     let node = NodeId::from_entropy([2; 17]);
     let secret = new_secret();
     let id = secret.id;
@@ -246,7 +247,8 @@ fn destroy(id: ObjectId, is_forced: bool) -> DestroyVersion {
 
 /// Returns actions that use optional fields.
 fn later_actions() -> Vec<(&'static str, Action)> {
-    let (task, node) = (TaskId::from_entropy([6; 17]), NodeId::from_entropy([2; 17]));
+    let task = TaskId::from_entropy([6; 17]);
+    let node = NodeId::from_entropy([2; 17]);
     let id = ObjectId::from_entropy([4; 17]);
     let raise = RaiseLevel { level: Level::FIRST, version: "0.1.0".into() };
     let status = TaskStatus { state: TaskState::Running, ..status() };
@@ -308,8 +310,10 @@ fn node_by_token() -> Node {
 }
 
 fn issued() -> Issued {
-    let (pin, certificate) = (KeyPin([7; 32]), "pem".into());
-    let (expiry_secs, role) = (2_000_000_000, Role::Worker);
+    let pin = KeyPin([7; 32]);
+    let certificate = "pem".into();
+    let expiry_secs = 2_000_000_000;
+    let role = Role::Worker;
     Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer: Generation(1) }
 }
 
@@ -379,7 +383,8 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 // Covers case 40 in docs/attacks.md.
 #[test]
 fn unsupported_command_error_reports_the_required_level() {
-    let (known, next) = (Level::known(), next_level());
+    let known = Level::known();
+    let next = next_level();
     let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let said = decode_payload(&bytes[..]).unwrap_err().to_string();
     let told = [format!("feature level {next},"), format!("supports level {known}")];
@@ -477,7 +482,8 @@ fn state_is_restored_from_snapshot_records() {
 fn task_is_restored_with_or_without_held_versions() {
     let mut state = state();
     let node = NodeId::from_entropy([2; 17]);
-    let (service, id) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([7; 17]));
+    let service = ServiceId::from_entropy([5; 17]);
+    let id = TaskId::from_entropy([7; 17]);
     let create =
         TaskChange::Create(NewTask { id, service, slot: 2, node, attempt: 0, beside: vec![] });
     let at = Timestamp::from_nanos(99);

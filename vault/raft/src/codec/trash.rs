@@ -65,7 +65,8 @@ pub(super) fn rename_from(rename: &stored::RenameSecret) -> Result<SecretAction,
 }
 
 pub(super) fn copy_to((source, number): (ObjectId, u32), copy: &NewObject) -> Stored {
-    let (source, copy) = (source.to_string(), Some(new_object_to(copy)));
+    let source = source.to_string();
+    let copy = Some(new_object_to(copy));
     Stored::CopySecret(stored::CopySecret { source, number, copy })
 }
 

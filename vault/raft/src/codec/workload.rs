@@ -55,7 +55,8 @@ pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, Code
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Record(stored::NewCert { record, key, leaf }) => {
             let record = record_from(needed("record", record)?)?;
-            let (serial, key) = (record.serial, key.map(key_from).transpose()?);
+            let serial = record.serial;
+            let key = key.map(key_from).transpose()?;
             let shared = key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
             CertAction::Record(Box::new(record), shared)
         }
@@ -114,7 +115,8 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
         Part::Service(stored::CertRevision { service: id.to_string(), changed, renewed })
     });
     let holdings = workload.holdings.values().map(|one| {
-        let (at_secs, loaded) = (one.at_secs, one.loaded.map(serial_to));
+        let at_secs = one.at_secs;
+        let loaded = one.loaded.map(serial_to);
         Part::Holding(stored::CertReport { at_secs, loaded, ..report_to(&one.report) })
     });
     let all = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
@@ -135,18 +137,21 @@ pub(super) fn restore(
             workload.exposed_index = start.exposed_index;
         }
         Part::Key(key) => {
-            let (index, (id, sealed)) = (key.index, key_from(key)?);
+            let index = key.index;
+            let (id, sealed) = key_from(key)?;
             workload.keys.insert(id, StoredKey { sealed, index });
         }
         Part::Profile(profile) => {
-            let (version, mut profile) = (profile.version(), profile_from(profile)?);
+            let version = profile.version();
+            let mut profile = profile_from(profile)?;
             profile.version = version;
             workload.profiles.insert(profile.name().to_owned(), Arc::new(profile));
         }
         Part::Record(record) => workload.records.insert(record_from(record)?),
         Part::Shared(stored::SharedCert { service, grant, serial, key, leaf }) => {
             let at = (ServiceId::parse(&service)?, ObjectId::parse(&grant)?);
-            let (serial, key) = (serial_from(&serial)?, ObjectId::parse(&key)?);
+            let serial = serial_from(&serial)?;
+            let key = ObjectId::parse(&key)?;
             workload.shared.insert(at, Arc::new(SharedCertificate { serial, key, leaf }));
         }
         Part::Service(stored::CertRevision { service, changed, renewed }) => {
@@ -156,7 +161,8 @@ pub(super) fn restore(
         }
         Part::Holding(report) => {
             let loaded = report.loaded.as_deref().map(serial_from).transpose()?;
-            let (at_secs, report) = (report.at_secs, report_from(report)?);
+            let at_secs = report.at_secs;
+            let report = report_from(report)?;
             let at = (report.task, report.position);
             workload.holdings.insert(at, Arc::new(Holding { report, at_secs, loaded }));
         }
@@ -213,7 +219,9 @@ pub(super) fn record_from(record: stored::CertRecord) -> Result<Record, CodecErr
         _ => return Err(CodecError::Range { field: "holder" }),
     };
     let address = record.address.map(|text| valid("address", text.parse().ok())).transpose()?;
-    let (service, slot, hostname) = (record.service, record.slot, record.hostname);
+    let service = record.service;
+    let slot = record.slot;
+    let hostname = record.hostname;
     Ok(Record {
         serial: serial_from(&record.serial)?,
         issuer: ObjectId::parse(&record.issuer)?,
@@ -301,13 +309,15 @@ fn authority_from(stored: stored::CertAuthority) -> Result<Authority, CodecError
 
 fn ca_to(ca: &Ca) -> stored::Ca {
     let Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca.clone();
-    let (id, root) = (id.to_string(), root.to_string());
+    let id = id.to_string();
+    let root = root.to_string();
     stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs }
 }
 
 fn ca_from(ca: stored::Ca) -> Result<Ca, CodecError> {
     let stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca;
-    let (id, root) = (ObjectId::parse(&id)?, ObjectId::parse(&root)?);
+    let id = ObjectId::parse(&id)?;
+    let root = ObjectId::parse(&root)?;
     Ok(Ca { id, root, certificate, cross, subject, start_secs, expiry_secs })
 }
 

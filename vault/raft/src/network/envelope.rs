@@ -64,7 +64,8 @@ mod tests {
     // Covers case 41 in docs/attacks.md.
     #[test]
     fn cluster_epoch_and_recipient_must_match() {
-        let (here, there) = (ClusterId::from_entropy([1; 17]), ClusterId::from_entropy([2; 17]));
+        let here = ClusterId::from_entropy([1; 17]);
+        let there = ClusterId::from_entropy([2; 17]);
         let envelope =
             |cluster, recovery_epoch, raft_id| Envelope { cluster, recovery_epoch, raft_id };
         let receiver = envelope(here, 3, 7);

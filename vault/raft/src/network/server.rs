@@ -129,7 +129,8 @@ impl RpcHandler {
         if sent.is_empty() {
             return Ok(());
         }
-        let (sent, keys) = (wire::data_keys_from(sent)?, Arc::clone(&self.keys));
+        let sent = wire::data_keys_from(sent)?;
+        let keys = Arc::clone(&self.keys);
         let in_use = self.views.borrow().state.epoch();
         let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
         taken.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
@@ -191,8 +192,10 @@ fn check_vote_owner(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Sta
 impl RpcHandler {
     /// Reads a received snapshot in full.
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
-        let (folder, name) = (Arc::clone(&self.snapshots), name.to_owned());
-        let (ring, cluster) = (self.keys.ring(), self.own.cluster);
+        let folder = Arc::clone(&self.snapshots);
+        let name = name.to_owned();
+        let ring = self.keys.ring();
+        let cluster = self.own.cluster;
         let read = move || read_view(&name, folder.as_ref(), &ring, cluster);
         let read = simulation::blocking(read).await;
         let read = read.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
@@ -272,7 +275,8 @@ impl RaftCalls for RpcHandler {
         }
         let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
         self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, &ids)).await?;
-        let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
+        let folder = Arc::clone(&self.snapshots);
+        let name = incoming.0.name().to_owned();
         let file =
             SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
@@ -413,7 +417,8 @@ impl IncomingSnapshot {
             if next > SNAPSHOT_FILE_BYTES_MAX {
                 return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
             }
-            let (file, at) = (Arc::clone(&file), length);
+            let file = Arc::clone(&file);
+            let at = length;
             let written = simulation::blocking(move || file.write_at(at, &bytes)).await;
             written.flatten().map_err(failed)?;
             length = next;

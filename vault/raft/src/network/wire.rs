@@ -42,7 +42,8 @@ pub(super) fn id_from(id: stored::LogId) -> LogId {
 }
 
 pub(super) fn vote_to(vote: &Vote) -> v1::RaftVote {
-    let (term, node) = (vote.leader_id.term, vote.leader_id.node_id);
+    let term = vote.leader_id.term;
+    let node = vote.leader_id.node_id;
     v1::RaftVote { term, node, committed: vote.committed }
 }
 

@@ -58,7 +58,8 @@ pub(super) fn find(name: &str) -> Vec<Hierarchy> {
 fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
     let hierarchy = |line: &str| {
         let (words, own) = line.split_once(':')?.1.split_once(':')?;
-        let (is_v2, controllers) = (words.is_empty(), Controller::parse_list(words));
+        let is_v2 = words.is_empty();
+        let controllers = Controller::parse_list(words);
         // Later mounts hide earlier ones.
         let (mount, own) = mounts.lines().rev().find_map(|line| {
             let (place, kind) = line.split_once(" - ")?;
@@ -86,7 +87,8 @@ impl Hierarchy {
     fn detect_features(mut self, name: &str) -> Option<Self> {
         // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
-        let (all, probe) = (self.base.join(name), self.base.join(name).join("probe"));
+        let all = self.base.join(name);
+        let probe = self.base.join(name).join("probe");
         // Remove groups left by helpers that were killed. The kernel keeps any that are still in
         // use.
         for group in fs::read_dir(&all).into_iter().flatten().flatten() {

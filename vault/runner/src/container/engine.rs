@@ -117,7 +117,8 @@ impl Engine {
         tag: &str,
         registry: &str,
     ) -> Result<(), LocalError> {
-        let (from, tag) = (quoted(repository), quoted(tag));
+        let from = quoted(repository);
+        let tag = quoted(tag);
         let path = format!("/images/create?fromImage={from}&tag={tag}");
         let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
         let nothing = (JSON, String::new());

@@ -53,7 +53,8 @@ mod tests {
 
     /// Decodes the input in chunks of `size` bytes, and returns standard output and standard error.
     fn streams(all: &[u8], size: usize) -> [Vec<u8>; 2] {
-        let (mut frames, mut streams) = (Frames::default(), [Vec::new(), Vec::new()]);
+        let mut frames = Frames::default();
+        let mut streams = [Vec::new(), Vec::new()];
         for mut chunk in all.chunks(size) {
             while let Some((is_stderr, part)) = frames.next(&mut chunk) {
                 streams[usize::from(is_stderr)].extend_from_slice(part);

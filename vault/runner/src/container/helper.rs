@@ -192,7 +192,9 @@ async fn watch(
 ) -> Result<Option<TaskEnd>, HelperError> {
     let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
     let mut ending = pin!(wait_for_exit(engine, &container));
-    let (mut deadline, mut probe, mut notifying) = (None::<Instant>, None, None);
+    let mut deadline = None::<Instant>;
+    let mut probe = None;
+    let mut notifying = None;
     let code = loop {
         let kill_at = deadline.unwrap_or_else(Instant::now);
         tokio::select! {
@@ -318,7 +320,9 @@ async fn start_exec(
             return Err(failed.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
-    let (daemon, engine, running) = (Arc::clone(daemon), engine.clone(), exec.clone());
+    let daemon = Arc::clone(daemon);
+    let engine = engine.clone();
+    let running = exec.clone();
     tokio::spawn(async move {
         let code = wait_for_exec(&engine, &running).await.unwrap_or(125);
         let report = outcome(TaskEnd::Exited(code));

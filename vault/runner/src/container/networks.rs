@@ -32,7 +32,8 @@ impl NetworkPool {
     fn free(self, taken: &[String]) -> Option<String> {
         let Self([a, b]) = self;
         let is_free = |c: &u8| {
-            let (prefix, first) = (format!("{a}.{b}.{c}."), IpAddr::from([a, b, *c, 0]));
+            let prefix = format!("{a}.{b}.{c}.");
+            let first = IpAddr::from([a, b, *c, 0]);
             let is_in = |one: &String| Network::parse(one).is_ok_and(|one| one.contains(first));
             !taken.iter().any(|one| one.starts_with(&prefix) || is_in(one))
         };
@@ -45,7 +46,9 @@ fn on_link(routes: &str) -> Vec<String> {
     let subnet = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
-        let (first, gateway, bits) = (number(1)?, number(2)?, number(7)?.count_ones());
+        let first = number(1)?;
+        let gateway = number(2)?;
+        let bits = number(7)?.count_ones();
         (gateway == 0 && bits > 0)
             .then(|| format!("{}/{bits}", Ipv4Addr::from(first.to_ne_bytes())))
     };

@@ -34,7 +34,8 @@ impl Relay {
 }
 
 fn start_one(to: impl AsFd, running: Sender<()>) -> io::Result<PipeWriter> {
-    let (to, (from, theirs)) = (File::from(to.as_fd().try_clone_to_owned()?), io::pipe()?);
+    let to = File::from(to.as_fd().try_clone_to_owned()?);
+    let (from, theirs) = io::pipe()?;
     thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         // If the daemon closes its pipe, this one closes too, and the task gets SIGPIPE.
         copy(from, to).ok();

@@ -98,7 +98,8 @@ fn whole() -> ServiceSpec {
         certificates: vec![certificate(), CertificateGrant::new("web")],
         ..TaskSpec::default()
     };
-    let (image, user) = ("busybox:latest".to_owned(), "app".to_owned());
+    let image = "busybox:latest".to_owned();
+    let user = "app".to_owned();
     let start = Start { image, entrypoint: texts("sh"), user, options: options() };
     task.set_start(start).unwrap();
     let placement =

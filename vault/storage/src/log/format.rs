@@ -146,7 +146,9 @@ pub(super) struct Batch {
 impl Batch {
     /// Returns an empty placeholder.
     pub(super) fn none() -> Self {
-        let (previous_tag, tag, body) = ([0; TAG], [0; TAG], Zeroizing::default());
+        let previous_tag = [0; TAG];
+        let tag = [0; TAG];
+        let body = Zeroizing::default();
         Self { counter: 0, previous_tag, tag, body, length: 0 }
     }
 }

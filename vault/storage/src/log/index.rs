@@ -107,7 +107,8 @@ impl Index {
         let batches = segments.iter().rev().flat_map(|segment| {
             segment.batches.iter().rev().map(|(first, start)| (segment.number, *first, *start))
         });
-        let (mut seen, mut behind) = (0_u64, None::<(u64, u32)>);
+        let mut seen = 0_u64;
+        let mut behind = None::<(u64, u32)>;
         for (number, first, start) in batches {
             // A segment's last batch counts as one block, because the index does not record its
             // end.
@@ -125,7 +126,8 @@ impl Index {
     /// Returns the index up to which entries must be purged for the remaining segments to fit in
     /// `bytes`.
     fn last_beyond(&self, bytes: u64) -> Option<u64> {
-        let (mut taken, mut next) = (0_u64, None::<u64>);
+        let mut taken = 0_u64;
+        let mut next = None::<u64>;
         for segment in self.0.lock().iter().rev() {
             taken = taken.saturating_add(segment.bytes);
             if taken > bytes {

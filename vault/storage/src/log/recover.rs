@@ -254,7 +254,8 @@ fn open_segment<'a>(
         Some([Record::Open(opening)]) if opening.previous_tag == first.previous_tag => *opening,
         _ => return Err(damaged(SEGMENT_HEAD)),
     };
-    let (salt, key) = (head.salt, segment_key);
+    let salt = head.salt;
+    let key = segment_key;
     Ok(Segment { name, number, salt, generation, key, window, opening, first })
 }
 
@@ -344,7 +345,9 @@ impl<'a> Replay<'a> {
         let mut segment = open_segment(folder, key, number, &name)?;
         self.opening(&segment.opening)?;
         self.tail.index.segment(number, segment.salt, segment.generation, 0);
-        let (mut highest, mut end, mut last) = (0, SEGMENT_HEAD, (0, 0));
+        let mut highest = 0;
+        let mut end = SEGMENT_HEAD;
+        let mut last = (0, 0);
         let mut before = None;
         let is_absent = loop {
             let batch = match segment.following(end, before)? {

@@ -269,7 +269,8 @@ fn size_limit_determines_entries_to_purge() {
     write(&writer, vec![entry(6, 10)]);
     // The newest segment counts at its full size. Each segment from an earlier run takes four
     // blocks: the header, the opening record, one entry and a seal record.
-    let (whole, start) = (OPTIONS.segment_bytes, 4 * 4096);
+    let whole = OPTIONS.segment_bytes;
+    let start = 4 * 4096;
     let beyond = |bytes| writer.reader().last_beyond(bytes);
     assert_eq!(beyond(whole + 5 * start), None);
     assert_eq!(beyond(whole + 3 * start), Some(2));
@@ -285,7 +286,8 @@ fn size_limit_determines_entries_to_purge() {
 
 #[test]
 fn rekeyed_log_opens_without_the_old_disk_key() {
-    let (folder, key) = (Memory::default(), key());
+    let folder = Memory::default();
+    let key = key();
     let disk_key = Arc::clone(&key.disk_key);
     let start = |folder: Memory, key| {
         let fault = |fault: Fault| panic!("{fault}");

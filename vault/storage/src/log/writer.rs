@@ -110,7 +110,8 @@ impl LogWriter {
             committed: tail.committed,
             last: tail.last,
         };
-        let (count, renewal) = (Arc::new(AtomicUsize::new(0)), Renewal::default());
+        let count = Arc::new(AtomicUsize::new(0));
+        let renewal = Renewal::default();
         let mut writer = Writer {
             folder,
             key,
@@ -304,7 +305,8 @@ impl Writer {
         first: Submission,
         mut next: impl FnMut() -> Option<Submission>,
     ) -> (Vec<Record>, Vec<FlushCallback>) {
-        let (mut records, mut waiting) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut waiting = Vec::new();
         let mut taken = Some(first);
         start_batch(&mut self.buffer);
         while let Some(submission) = taken {
@@ -461,7 +463,9 @@ impl Writer {
         self.index.segment(number, salt, generation, self.options.segment_bytes);
         self.segments.push_back((number, 0));
         self.count.store(self.segments.len(), Ordering::Relaxed);
-        let (counter, last_counter, is_sealed) = (1, 1, true);
+        let counter = 1;
+        let last_counter = 1;
+        let is_sealed = true;
         let current = Segment { file, name, key, offset, counter, last_counter, tag, is_sealed };
         self.current = Some(current);
         Ok(())
@@ -514,7 +518,8 @@ impl Writer {
             return;
         }
         let number = self.segments.back().map_or(0, |(number, _)| *number) + 1;
-        let (folder, bytes) = (Arc::clone(&self.folder), self.options.segment_bytes);
+        let folder = Arc::clone(&self.folder);
+        let bytes = self.options.segment_bytes;
         let pace = Pace::new(ZERO_BYTES_PER_SECOND);
         let zero = move || zeroed(folder.as_ref(), number, bytes, Some(pace));
         // If the thread cannot start, the next segment is zeroed on demand, which is only slower.

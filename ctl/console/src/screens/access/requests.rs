@@ -118,7 +118,8 @@ pub(super) async fn review(
     let is_own = caller.identity == request.binding.subject;
     let grant = (caller.is_root || caller.identity.is_empty()).then(|| {
         let v1::Binding { subject, role, names, .. } = &request.binding;
-        let (subject, names) = (quoted(subject), quoted(names));
+        let subject = quoted(subject);
+        let names = quoted(names);
         format!("coffer access grant {subject} {role} {names} --for {}", request.duration)
     });
     Ok(Page::new(Section::Access, "Request", &ReviewPage { request, is_own, may_decide, grant }))

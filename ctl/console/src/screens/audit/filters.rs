@@ -36,7 +36,8 @@ pub(super) struct Filters {
 
 impl Filters {
     pub(super) fn parse_query(&self, now: i64) -> Result<v1::AuditQuery, ConsoleError> {
-        let (since, until) = (parse_time(&self.since, now)?, parse_time(&self.until, now)?);
+        let since = parse_time(&self.since, now)?;
+        let until = parse_time(&self.until, now)?;
         if since.zip(until).is_some_and(|(since, until)| until < since) {
             return Err(ConsoleError::invalid("Until is before Since, so no record can match."));
         }
@@ -114,7 +115,8 @@ mod tests {
     fn paging_shows_simultaneous_records_exactly_once() {
         let record = |(at, number)| v1::AuditRecord { number, at, ..v1::AuditRecord::default() };
         let all: Vec<_> = [9, 5, 5, 5, 5, 2, 1].into_iter().zip(0..).map(record).collect();
-        let (mut next, mut shown) = (Some("audit?".to_owned()), Vec::new());
+        let mut next = Some("audit?".to_owned());
+        let mut shown = Vec::new();
         while let Some(address) = next {
             let filters: Filters =
                 serde_urlencoded::from_str(address.trim_start_matches("audit?")).unwrap();

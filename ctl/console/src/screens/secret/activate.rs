@@ -83,7 +83,8 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
             return Err(Status::aborted(text).into());
         }
     }
-    let (reference, version) = (form.target.name.clone(), form.version.to_string());
+    let reference = form.target.name.clone();
+    let version = form.version.to_string();
     let request = v1::ActivateSecretsRequest {
         values: vec![v1::ActivateSecret { reference, version }],
         canary: form.canaries.unwrap_or(0).into(),
@@ -126,8 +127,10 @@ async fn page(
     requested: Intent,
     error: Option<&ConsoleError>,
 ) -> Result<Page, ConsoleError> {
-    let (value, number) = (form.target.inspect(cluster).await?, form.version);
-    let (target, canary) = (Target::of(form.target.kind, &value), running_canary(&value));
+    let value = form.target.inspect(cluster).await?;
+    let number = form.version;
+    let target = Target::of(form.target.kind, &value);
+    let canary = running_canary(&value);
     let missing = || Status::not_found(format!("{} has no version {number}.", target.name));
     let version = find_version(&value, number).ok_or_else(missing)?;
     let (intent, title) = if has_label(version, DELETED) {

@@ -96,7 +96,8 @@ pub(super) async fn show(
     let target = Target::of(kind, rollout.value.as_ref().ok_or_else(incomplete)?);
     let readers = Box::pin(Readers::load(&cluster, kind.word(), &target.name));
     let history = Box::pin(History::load(&cluster, kind.word(), &target.name));
-    let ((readers, history), now) = (join(readers, history).await, cluster.now());
+    let (readers, history) = join(readers, history).await;
+    let now = cluster.now();
     let live = LiveParts::new(&target, &rollout, now)?;
     let body =
         DetailPage { target: &target, live, readers, history, loaded: Moment::new(now, now) };
@@ -107,8 +108,8 @@ pub(super) async fn feed(
     State(cluster): State<Cluster>,
     Query(Target { kind, name }): Query<Target>,
 ) -> Result<Response, ConsoleError> {
-    let (messages, clock) =
-        (rollout::watch(&cluster, !kind.is_secret(), &name).await?, cluster.clone());
+    let messages = rollout::watch(&cluster, !kind.is_secret(), &name).await?;
+    let clock = cluster.clone();
     let fragments = messages.map(move |message| {
         let rollout = message?;
         let target = Target::of(kind, rollout.value.as_ref().ok_or_else(incomplete)?);
@@ -143,7 +144,8 @@ impl Facts<'_> {
 
     /// Returns the details that need no markup, leaving out those that are not set.
     fn settings(&self) -> Vec<(&'static str, String)> {
-        let (spec, current) = (self.value.spec(), find_version(self.value, self.value.current));
+        let spec = self.value.spec();
+        let current = find_version(self.value, self.value.current);
         let period = |secs: u32| (secs > 0).then(|| format_duration(secs.into()));
         let settings = [
             ("Maximum age", period(self.expiry.max_age_secs)),

@@ -87,7 +87,8 @@ impl Target {
 
     /// Returns the name and address of each folder above the object.
     pub(super) fn folders(&self) -> Vec<(&str, String)> {
-        let (list, mut path) = (format!("{}s", self.kind), String::new());
+        let list = format!("{}s", self.kind);
+        let mut path = String::new();
         let folders = self.name.split_inclusive('/').filter_map(|segment| {
             path.push_str(segment);
             Some((segment.strip_suffix('/')?, url(&list, &[("folder", &path)])))

@@ -84,7 +84,8 @@ async fn watch(
 
 impl ServicePage {
     fn new(ServiceAndTasks { service, mut tasks, volume }: ServiceAndTasks, now: i64) -> Self {
-        let (service, task_count) = (service.unwrap_or_default(), tasks.len());
+        let service = service.unwrap_or_default();
+        let task_count = tasks.len();
         let has_ended = |task: &v1::Task| task.state() > TaskState::Running;
         tasks.sort_by_key(|task| (task.error.is_empty(), has_ended(task)));
         tasks.truncate(ROWS_MAX);
@@ -126,7 +127,8 @@ impl ServicePage {
     }
 
     fn commands(&self) -> Vec<String> {
-        let (noun, name) = (self.kind.noun, quoted(&self.summary.spec.name));
+        let noun = self.kind.noun;
+        let name = quoted(&self.summary.spec.name);
         let verbs = ["ps", "logs", "update --secret-add SECRET"].into_iter();
         let verbs = verbs.filter(|verb| *verb != "logs" || self.volume.is_none());
         verbs.map(|verb| format!("coffer {noun} {verb} {name}")).collect()

@@ -92,7 +92,8 @@ fn populate(node: &Node, count: usize) {
 /// status and slowest load.
 fn crawl(console: &Console, loads: usize) -> Vec<(String, u16, Duration)> {
     let mut open = VecDeque::from(FIRST_PAGES.map(String::from));
-    let (mut seen, mut results) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut results = Vec::new();
     while let Some(path) = open.pop_front() {
         let load = |_| {
             let start = Instant::now();

@@ -31,7 +31,8 @@ impl<'a> Worker<'a> {
         let daemon = worker.start();
         cluster::add_worker(worker, manager);
         daemon.kill();
-        let (identity, hostname) = (Impostor::of(worker), "host-2".to_owned());
+        let identity = Impostor::of(worker);
+        let hostname = "host-2".to_owned();
         let description =
             Some(swarmkit::NodeDescription { hostname, coffer_level: 1, ..Default::default() });
         let request = swarmkit::SessionRequest { description, session_id: String::new() };
@@ -77,7 +78,8 @@ impl<'a> Worker<'a> {
 
     fn report_unit(&self, volume: &str, version: u32) {
         let held = vec![stored::Held { object: self.secret.clone(), version, is_standby: false }];
-        let (volume, name) = (volume.to_owned(), "<b>.service".to_owned());
+        let volume = volume.to_owned();
+        let name = "<b>.service".to_owned();
         let consumers = vec![stored::Consumer { is_unit: true, name, held, on_rotation: 0 }];
         let volumes = vec![stored::VolumeUse { volume, consumers, ..Default::default() }];
         let report = stored::VolumeReport { volumes, ..Default::default() };
@@ -100,7 +102,8 @@ fn panel_keeps_up_with_a_thousand_tasks() {
 
     for page in [PAGE, "service?name=web"] {
         let start = Instant::now();
-        let (status, took) = (console.get(page).status, start.elapsed());
+        let status = console.get(page).status;
+        let took = start.elapsed();
         println!("{page} loaded in {took:?}");
         assert!(status == 200 && (cfg!(debug_assertions) || took < LOAD_TIME_MAX), "{status}");
     }

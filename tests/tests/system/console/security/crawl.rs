@@ -172,7 +172,8 @@ fn inject_into_parameters(console: &Console, pages: &BTreeMap<String, Response>)
 
 fn assert_harmless(path: &str, response: &str, hidden: &[&str]) {
     let start = &VALUE.as_bytes()[..12];
-    let (base64, hex) = (BASE64_NOPAD.encode(start), HEXLOWER.encode(start));
+    let base64 = BASE64_NOPAD.encode(start);
+    let hex = HEXLOWER.encode(start);
     for text in [VALUE, &base64, &hex, "<zq", "\"zq", "'zq", " style="].iter().chain(hidden) {
         let line = response.lines().find(|line| line.contains(text));
         assert_eq!(line, None, "{path} contains {text}");

@@ -29,7 +29,8 @@ struct Clients {
 impl Clients {
     fn start(shell: &Shell) -> Self {
         let [traefik, traefik_api, prometheus] = [(); 3].map(|()| own_address());
-        let (server, scratch) = (consul_api::addr(shell.node), shell.node.scratch());
+        let server = consul_api::addr(shell.node);
+        let scratch = shell.node.scratch();
         scratch.file("api.pem", as_root(shell.node, "cluster api --ca").as_bytes());
         let endpoint = json!({"address": server, "scheme": "https", "tls": {"ca": "api.pem"}});
         let provider = json!({"watch": true, "exposedByDefault": false, "endpoint": endpoint});

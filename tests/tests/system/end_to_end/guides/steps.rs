@@ -54,7 +54,8 @@ impl GuideStep {
 
 /// Parses a guide.
 pub(crate) fn read(text: &str) -> Vec<GuideStep> {
-    let (mut steps, mut marks) = (Vec::new(), Directives::default());
+    let mut steps = Vec::new();
+    let mut marks = Directives::default();
     let mut lines = (1..).zip(text.lines());
     while let Some((line, first)) = lines.next() {
         let mut until = |end: &str| -> String {

@@ -79,8 +79,10 @@ fn tamper(node: &Node, older: &Path) {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
     let nodes = faketime::nodes::<3>();
-    let (all, [honest, other, taken]) = (form(&nodes, &[]), &nodes);
-    let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
+    let all = form(&nodes, &[]);
+    let [honest, other, taken] = &nodes;
+    let cursor = honest.scratch().path("cursor");
+    let older = taken.scratch().path("older");
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
     // Use long-lived certificates, so that none needs renewal during the test.
     coffer(honest, "cluster ca --rotate -q --cert-expiry 26280h").assert_ok();

@@ -25,7 +25,8 @@ fn failed_renewal_and_exposed_ca_are_reported() {
     const EXPOSED: &str = "can sign certificates for workloads";
     let nodes = nodes::<2>();
     let all = form(&nodes, &[]);
-    let (node, both) = (&nodes[0], [&all[0], &all[1]]);
+    let node = &nodes[0];
+    let both = [&all[0], &all[1]];
     run(node, "cert profile create shop --dns .shop.test");
     run(node, "service create --name web --cert web,profile=shop,dns=www.shop.test -- sleep 1000");
     run(node, "cert profile update shop --dns-rm .shop.test --dns-add other.test");
@@ -65,7 +66,8 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     run(&node, "cert ca rotate --abort");
     wait_until_cleared(STALLED, &[&one]);
 
-    let (roots, cas) = (run(&node, "cert roots"), run(&node, "cert ca --format json"));
+    let roots = run(&node, "cert roots");
+    let cas = run(&node, "cert ca --format json");
     faketime::step(&node, 200 * DAY);
     wait_until("the signing CA is renewed", || run(&node, "cert ca --format json") != cas);
     assert_ne!(run(&node, "cert ls -a -q"), "", "the hold keeps expired certificates");

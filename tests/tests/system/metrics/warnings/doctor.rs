@@ -97,11 +97,13 @@ fn doctor_finds_machine_problems() {
         finds(&coffer, &machine(), text, commands);
     }
 
-    let (node, run) = (machine(), "exec \"$@\"");
+    let node = machine();
+    let run = "exec \"$@\"";
     let taken = TcpListener::bind(node.address().unwrap()).unwrap();
     finds(&coffer, &node, "is in use, but cofferd is not running", run);
     // This run sees all of the machine's processes, which may include other tests' daemons.
-    let (state_dir, address) = (node.state_dir(), node.address().unwrap());
+    let state_dir = node.state_dir();
+    let address = node.address().unwrap();
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
     assert_finding(
         &node.coffer(&[&args[..], &["--listen-addr", address]].concat()),

@@ -13,7 +13,8 @@ fn managers_left_behind_warn_and_refuse_forced_recovery() {
     let nodes = nodes::<3>();
     let all = form(&nodes, &[]);
     let leads = leader(&nodes.each_ref());
-    let (forced, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
+    let forced = &all[(leads + 1) % 3];
+    let left = [&all[leads], &all[(leads + 2) % 3]];
     let force = ["cluster", "init", "--force-new-cluster"];
 
     // The command is rejected while the others have a leader.

@@ -16,7 +16,8 @@ fn lost_managers_are_reported_by_all_survivors() {
         let environment = faketime::environment(&node);
         node.with_environment(environment)
     });
-    let (managers, worker) = (&nodes[..3], &nodes[3]);
+    let managers = &nodes[..3];
+    let worker = &nodes[3];
     let all = form(managers, &[]);
     let worker = WatchedNode::start(worker, &[]);
     join(worker.node, &managers[0], &token(&managers[0], "worker")).assert_ok();
@@ -42,7 +43,8 @@ fn lost_managers_are_reported_by_all_survivors() {
     wait_until_cleared("the clock of manager {name}", &watched);
 
     let leads = leader(&[&managers[0], &managers[1], &managers[2]]);
-    let (gone, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
+    let gone = &all[(leads + 1) % 3];
+    let left = [&all[leads], &all[(leads + 2) % 3]];
     gone.kill();
     wait_for_warning("manager {name} is unreachable", &left);
     assert!(gone.alerts().contains(&"CofferDown".to_owned()));

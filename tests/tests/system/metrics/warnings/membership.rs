@@ -16,9 +16,13 @@ const REMOVED: &str = "this manager was removed from the cluster";
 fn changes_blocked_by_an_offline_manager_are_reported() {
     let nodes = nodes::<5>();
     let all = form(&nodes[..4], &[]);
-    let (first, down, gone, joining) = (&nodes[0], &all[2], &all[3], &nodes[4]);
+    let first = &nodes[0];
+    let down = &all[2];
+    let gone = &all[3];
+    let joining = &nodes[4];
     let up = [&all[0], &all[1]];
-    let (down_id, gone_id) = (id(down.node), id(gone.node));
+    let down_id = id(down.node);
+    let gone_id = id(gone.node);
     down.kill();
     wait_listed(first, &down_id, "Down Unreachable");
     demote(first, &gone_id);
@@ -46,7 +50,8 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
 fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
     let nodes = nodes::<3>();
     let all = form(&nodes, &[]);
-    let (gone, gone_id) = (&all[2], id(&nodes[2]));
+    let gone = &all[2];
+    let gone_id = id(&nodes[2]);
     gone.kill();
     wait_listed(&nodes[0], &gone_id, "Down Unreachable");
     demote(&nodes[0], &gone_id);

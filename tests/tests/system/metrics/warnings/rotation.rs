@@ -12,7 +12,8 @@ fn troubled_schedules_are_reported_and_counted() {
     const TEXT: &str = "the scheduled rotation of";
     let nodes = nodes::<2>();
     let all = form(&nodes, &[]);
-    let (node, watched) = (&nodes[0], [&all[0], &all[1]]);
+    let node = &nodes[0];
+    let watched = [&all[0], &all[1]];
     let names: Vec<_> = (0..11).map(|number| format!("payroll-{number}")).collect();
     for name in &names {
         as_root(node, &format!("secret create {name} --generate --rotate-every 1d --rotate-job j"));
@@ -21,7 +22,8 @@ fn troubled_schedules_are_reported_and_counted() {
     wait_for_warning(TEXT, &watched);
     assert_eq!(as_root(node, "status").matches("job j does not exist").count(), 10);
     let page = || http_get(&all[0].metrics, "/metrics").body;
-    let (before, never) = (page(), "coffer_rotation_last_success_timestamp_seconds 0\n");
+    let before = page();
+    let never = "coffer_rotation_last_success_timestamp_seconds 0\n";
     for line in ["coffer_rotation_schedules 11\n", "_troubled{reason=\"setup\"} 11\n", never] {
         assert!(before.contains(line) && !before.contains("payroll"), "{line}: {before}");
     }

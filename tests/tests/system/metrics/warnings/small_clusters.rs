@@ -98,7 +98,8 @@ fn install_root_expiring_in(node: &Node, days: u64) {
     let key = SigningKey::parse(document.expose(), &random).unwrap();
     let now_secs = coffer_os::clock::now().secs() - (3_650 - days) * 86_400;
     let plan = RootPlan { cluster: "ours", generation: 1, now_secs, serial: [7; 20] };
-    let (certificate, secret) = (node.scratch().path("root.pem"), node.scratch().path("root.key"));
+    let certificate = node.scratch().path("root.pem");
+    let secret = node.scratch().path("root.key");
     fs::write(&certificate, issue_root(&plan, &key).unwrap()).unwrap();
     let base64 = coffer_tests::Run::of(Command::new("base64").arg("-w0"), document.expose()).stdout;
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");

@@ -9,12 +9,13 @@ use crate::unattended::unlock::{FAILS, WORKS, set_command};
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn managers_that_would_stay_locked_are_reported_everywhere() {
-    let (missing, failing) = ("has no unlock command", "{name} would stay locked");
+    let missing = "has no unlock command";
+    let failing = "{name} would stay locked";
     let nodes = cluster::nodes::<2>();
     let program = set_command(&nodes[0], WORKS);
     let args = ["--unlock-command", program.to_str().unwrap(), "--unlock-test-interval", "1s"];
-    let (first, second) =
-        (WatchedNode::start(&nodes[0], &args), WatchedNode::start(&nodes[1], &[]));
+    let first = WatchedNode::start(&nodes[0], &args);
+    let second = WatchedNode::start(&nodes[1], &[]);
     let both = [&first, &second];
     join_all(&nodes);
     assert!(!first.reports(Warning::of(missing)), "autolock is off");

@@ -13,7 +13,8 @@ const DROPPED: &str = "webhook notifications were dropped";
 fn failing_webhook_and_dropped_notifications_are_reported() {
     // Having two managers is itself a warning, so there is a message to send.
     let nodes = nodes::<2>();
-    let (all, receiver) = (form(&nodes, &[]), Receiver::start());
+    let all = form(&nodes, &[]);
+    let receiver = Receiver::start();
     let watched = [&all[0], &all[1]];
     receiver.respond_with(Some(503));
     receiver.subscribe(&nodes[1]);

@@ -34,7 +34,8 @@ struct Job {
 
 impl Job {
     fn new(kind: &'static str) -> Self {
-        let (database, files) = (Database::for_test(kind), Scratch::new());
+        let database = Database::for_test(kind);
+        let files = Scratch::new();
         files.file("admin", databases::ADMIN_PASSWORD.as_bytes());
         Self { database, files }
     }
@@ -47,7 +48,9 @@ impl Job {
     /// Returns a version's value. Its other fields would mislead a careless parser.
     fn value(&self, version: usize) -> String {
         let decoy = json!({"password": "decoy", "username": "rotator", "x": "}\"\\"});
-        let (user, password, text) = (self.user(version), password(version), decoy.to_string());
+        let user = self.user(version);
+        let password = password(version);
+        let text = decoy.to_string();
         json!({"a": decoy, "password": password, "username": user, "y": text, "z": [decoy]})
             .to_string()
     }
@@ -185,7 +188,9 @@ fn reads_a_consistent_pair(job: &Job) {
     fs::write(path("before/standby"), job.value(2)).unwrap();
     Run::of(Command::new("mkfifo").arg(path("before/current")), b"").assert_ok();
     symlink("before", path("..data")).unwrap();
-    let (pipe, data, value) = (path("before/current"), path("..data"), job.value(1));
+    let pipe = path("before/current");
+    let data = path("..data");
+    let value = job.value(1);
     thread::spawn(move || {
         let mut pipe = fs::File::create(pipe).unwrap();
         fs::remove_file(&data).unwrap();

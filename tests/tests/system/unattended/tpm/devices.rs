@@ -122,7 +122,8 @@ impl<'a> Device<'a> {
 
     /// Returns the command for a daemon that unlocks itself with this device.
     pub(super) fn cofferd(&self, node: &Node) -> Command {
-        let (plain, mut command) = (node.cofferd(), self.command());
+        let plain = node.cofferd();
+        let mut command = self.command();
         command.arg(plain.get_program()).args(plain.get_args());
         command.env("COFFERD_UNLOCK_COMMAND", self.recipe());
         command

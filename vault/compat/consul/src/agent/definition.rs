@@ -54,7 +54,8 @@ pub(super) fn parse_update(body: &[u8]) -> Result<String, Failure> {
 }
 
 fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<InstanceCheck, Failure> {
-    let (ttl_ms, interval_ms) = (fields.millis("TTL")?, fields.millis("Interval")?);
+    let ttl_ms = fields.millis("TTL")?;
+    let interval_ms = fields.millis("Interval")?;
     let targets = (fields.take("HTTP")?, fields.take("TCP")?);
     let check = InstanceCheck {
         id: fields.take("CheckID")?.unwrap_or(id),

@@ -63,7 +63,8 @@ pub(super) async fn read(request: ApiRequest, path: String) -> Result<Response, 
 }
 
 pub(super) async fn write(mut request: ApiRequest, path: String) -> Result<Response, Failure> {
-    let (settings, merge) = (parse_settings(&mut request)?, request.operation == Operation::Patch);
+    let settings = parse_settings(&mut request)?;
+    let merge = request.operation == Operation::Patch;
     let mut call =
         v1::KvConfigureRequest { path, settings: Some(settings), merge, ..Default::default() };
     let mut client = KvClient::new(request.channel);
@@ -86,7 +87,9 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
     let start: String = request.query.or_default("after")?;
     let limit = request.query.take("limit")?.filter(|limit| *limit > 0);
     let mut limit = limit.map_or(u32::MAX, clamp);
-    let (mut client, mut keys, mut bytes) = (KvClient::new(request.channel), Vec::new(), 0);
+    let mut client = KvClient::new(request.channel);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     while limit > 0 {
         let after = keys.last().unwrap_or(&start).clone();
         let call = v1::KvListRequest { folder: folder.to_owned(), after, limit };
@@ -122,7 +125,8 @@ pub(super) async fn write_config(
         let hint = "expected max_versions, cas_required or delete_version_after";
         return Err(Failure::unsupported("these settings", hint));
     }
-    let (name, settings) = (mount.to_owned(), Some(settings));
+    let name = mount.to_owned();
+    let settings = Some(settings);
     let call = v1::ConfigureMountRequest { name, settings, ..Default::default() };
     MountsClient::new(request.channel).configure(call).await?;
     Ok(envelope::no_content())
@@ -166,7 +170,8 @@ fn setting<T: Param + Default>(
 /// Splits `custom_metadata` into the labels to set and the keys to remove.
 fn parse_labels(pairs: BTreeMap<String, Option<String>>) -> Result<(Labels, Vec<String>), Failure> {
     let fits = |text: &str, max| text.len() <= max && !text.contains(char::is_control);
-    let (mut labels, mut removed) = (Labels::new(), Vec::new());
+    let mut labels = Labels::new();
+    let mut removed = Vec::new();
     for (key, value) in pairs {
         let Some(value) = value else {
             removed.push(key);

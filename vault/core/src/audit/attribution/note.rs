@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn note_is_escaped_and_truncated() {
-        let (long, cut) = ("a".repeat(254) + "\nb", "a".repeat(254));
+        let long = "a".repeat(254) + "\nb";
+        let cut = "a".repeat(254);
         for (text, expected) in [
             ("sub=\"repo:a/b\"", "sub=\"repo:a/b\""),
             ("a\nb\u{1b}[2J\u{202e}", "a\\nb\\u{1b}[2J\\u{202e}"),

@@ -131,7 +131,8 @@ fn a_joint_membership_is_completed_first() {
 
 #[test]
 fn new_key_is_confirmed_after_all_voters_flush() {
-    let (mut view, next) = (view(3), KeyPin([9; 32]));
+    let mut view = view(3);
+    let next = KeyPin([9; 32]);
     view.records[1].seat.next_key = Some(next);
     assert_eq!(view.steps(), [UpdateMember(view.records[1].clone())]);
     view.members[1].keys.push(next);

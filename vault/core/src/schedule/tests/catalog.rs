@@ -131,7 +131,9 @@ fn container_is_listed_at_a_published_port() {
             (options.ports, options.network) = (vec![port(80, 0), port(90, 9_090)], network);
         });
         let mut bench = Bench::with(1, labeled(spec, label.map(|text| (PORT.0, text)).as_slice()));
-        let (id, service, node) = (task_id(1), Bench::service(), node_id(0));
+        let id = task_id(1);
+        let service = Bench::service();
+        let node = node_id(0);
         let new = NewTask { id, service, slot: 1, node, attempt: 0, beside: Vec::new() };
         bench.apply(0, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));
         let ports = vec![port(90, 9_090), port(80, 32_768)];
@@ -152,7 +154,8 @@ fn worker_cannot_claim_local_addresses_or_confirmed_names() {
     }
     let mut bench = Bench::with_replicas(0);
     let first = Node::clone(bench.state.nodes().next().unwrap());
-    let (id, pins) = (node_id(1), vec![KeyPin([2; 32])]);
+    let id = node_id(1);
+    let pins = vec![KeyPin([2; 32])];
     let confirmed = Some(crate::node::ConfirmedAttributes::default());
     let worker = Node { id, pins, confirmed, role: Role::Worker, ..first.clone() };
     bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));

@@ -35,7 +35,9 @@ fn two_leaders_cannot_fill_a_slot_twice() {
         let mut bench =
             Bench::with(2, ServiceSpec { mode: Mode::of(is_global, false), ..replicated(1) });
         for (number, node) in [(1, 0), (2, other)] {
-            let (id, service, node) = (task_id(number), Bench::service(), node_id(node));
+            let id = task_id(number);
+            let service = Bench::service();
+            let node = node_id(node);
             let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
             bench.apply(
                 0,
@@ -132,7 +134,9 @@ fn task_created_at_update_start_is_not_monitored() {
         let gone = bench.live()[0];
         let slot = bench.state.tasks().get(gone).unwrap().slot;
         bench.report(1, gone, TaskState::Failed);
-        let (id, service, node) = (task_id(99), Bench::service(), node_id(0));
+        let id = task_id(99);
+        let service = Bench::service();
+        let node = node_id(0);
         let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
         let begin = TaskChange::UpdateTransition(
             service,

@@ -19,7 +19,8 @@ impl Bench {
         let Node { id, addr, hostname, engine_version, .. } =
             Node::clone(self.state.node(node_id(n)).unwrap());
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
-        let (level, machine) = (Level::known(), Some(machine));
+        let level = Level::known();
+        let machine = Some(machine);
         let place = ManagerDescription { addr, hostname, engine_version, level, machine };
         self.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
     }
@@ -40,7 +41,9 @@ impl Bench {
 /// Rejects every attempt immediately. Returns each attempt's node and the delay before it in
 /// seconds.
 fn tries(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
-    let (mut now, mut passed, mut tries) = (0, 0, Vec::new());
+    let mut now = 0;
+    let mut passed = 0;
+    let mut tries = Vec::new();
     for _ in 0..count {
         bench.settle(now);
         let (task, node) = bench.newest();

@@ -20,7 +20,8 @@ impl Bench {
         };
         let live = self.state.tasks().iter().filter(|task| !task.status.state.has_ended());
         let assigned = live.filter(heard).filter_map(|task| {
-            let (state, desired) = (task.status.state, task.desired);
+            let state = task.status.state;
+            let desired = task.desired;
             let next = if desired > TaskState::Running { TaskState::Shutdown } else { desired };
             (state != next).then_some((task.id, next))
         });
@@ -59,7 +60,8 @@ impl Bench {
 
     fn label(&mut self, n: u8, key: &str, value: &str) {
         let labels = Some(Labels::parse([(key.to_owned(), value.to_owned())].into()).unwrap());
-        let (id, expected) = (node_id(n), None);
+        let id = node_id(n);
+        let expected = None;
         let update = NodeUpdate { id, expected, role: None, availability: None, labels };
         self.apply(0, Action::Node(NodeAction::Update(update)));
     }
@@ -391,7 +393,8 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     use crate::state::tests::{create_secret, new_version, rotate};
     let mut bench = Bench::with(1, replicated(1));
     let first = Node::clone(bench.state.nodes().next().unwrap());
-    let (engine, pins) = (Some(Engine::default()), vec![KeyPin([9; 32])]);
+    let engine = Some(Engine::default());
+    let pins = vec![KeyPin([9; 32])];
     let worker = Node {
         id: node_id(7),
         role: Role::Worker,
@@ -442,7 +445,8 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     let object = ObjectId::from_entropy([5; 17]);
     let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));
     bench.apply(22 * SECOND, back);
-    let (own, seen) = (after.1.0, 1_000);
+    let own = after.1.0;
+    let seen = 1_000;
     let at = Timestamp::from_nanos(23 * SECOND);
     let status = TaskStatus {
         state: TaskState::Running,

@@ -49,8 +49,8 @@ fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
         Event::Rules(parallelism, starts_first, on_failure) => bench.update(*now, |spec| {
             let order = if *starts_first { Order::StartFirst } else { Order::StopFirst };
             let actions = [FailureAction::Pause, FailureAction::Continue, FailureAction::Rollback];
-            let (parallelism, on_failure) =
-                ((*parallelism).into(), actions[usize::from(*on_failure)]);
+            let parallelism = (*parallelism).into();
+            let on_failure = actions[usize::from(*on_failure)];
             let update = UpdateRules { parallelism, on_failure, order, ..UpdateRules::default() };
             ServiceSpec { update, ..spec }
         }),

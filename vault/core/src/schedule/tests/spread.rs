@@ -7,7 +7,8 @@ use crate::state::command::{NodeAction, SecretAction, ServiceAction};
 
 fn machine(rack: &str) -> Machine {
     let labels = Labels::parse([("rack".to_owned(), rack.to_owned())].into()).unwrap();
-    let (os, architecture) = ("linux".to_owned(), "x86_64".to_owned());
+    let os = "linux".to_owned();
+    let architecture = "x86_64".to_owned();
     Machine { os, architecture, labels, ..Machine::default() }
 }
 
@@ -24,8 +25,11 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let machine = Some(machine("b"));
     let place = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
     bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
-    let (worker, pins, machine) = (node_id(1), vec![KeyPin([2; 32])], claimed);
-    let (id, level) = (worker, Level::known());
+    let worker = node_id(1);
+    let pins = vec![KeyPin([2; 32])];
+    let machine = claimed;
+    let id = worker;
+    let level = Level::known();
     let node = Node { id, pins, role: Role::Worker, level, machine, ..first };
     bench.apply(0, Action::Node(NodeAction::Admit(Box::new(node))));
     bench.apply(0, Action::Service(ServiceAction::Remove(Bench::service())));
@@ -147,6 +151,7 @@ fn canary_decisions_do_not_take_quadratic_time() {
         };
         (0..5).map(once).min().unwrap()
     };
-    let (apart, together) = (time(2_000, 0) + time(1, 8), time(2_000, 8));
+    let apart = time(2_000, 0) + time(1, 8);
+    let together = time(2_000, 8);
     assert!(together < 10 * apart, "{together:?} combined, {apart:?} separately");
 }

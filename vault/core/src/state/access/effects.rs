@@ -80,7 +80,8 @@ impl State {
         let mut found = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
         let mut pairs = 0_usize;
         for subject in subjects {
-            let (before, after) = (held(&self.policy, subject, now), held(next, subject, now));
+            let before = held(&self.policy, subject, now);
+            let after = held(next, subject, now);
             let compared = if before == after { 1 } else { after.len().max(1) };
             pairs = pairs.saturating_add(before.len().max(1).saturating_mul(compared));
             if pairs > PAIRS_MAX {
@@ -117,7 +118,8 @@ impl State {
             [Verb::Read, Verb::Use].iter().any(|verb| one.role.has(*verb, Kind::Secret))
         });
         let effect = |names| {
-            let (verbs, except) = (vec![Verb::Read], Vec::new());
+            let verbs = vec![Verb::Read];
+            let except = Vec::new();
             let change = RightChange {
                 is_gain: false,
                 names,
@@ -209,7 +211,8 @@ fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<
         };
         let except: BTreeSet<_> =
             others.iter().filter(gives_all).map(|other| other.names.clone()).collect();
-        let (except, names) = (except.into_iter().collect(), one.names.clone());
+        let except = except.into_iter().collect();
+        let names = one.names.clone();
         RightChange { is_gain, names, kind, verbs, except, from, until: one.until }
     };
     by_start.into_iter().map(change).collect()

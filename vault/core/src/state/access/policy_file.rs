@@ -89,10 +89,13 @@ impl State {
     ) -> Result<Plan, AccessRefusal> {
         let rights = self.rights(actor, now);
         let (differences, mut notes) = self.differences(file, &rights, now)?;
-        let (mut next, mut refusal) = (Policy::clone(&self.policy), None);
-        let (mut changes, mut steps) = (Vec::new(), Vec::new());
+        let mut next = Policy::clone(&self.policy);
+        let mut refusal = None;
+        let mut changes = Vec::new();
+        let mut steps = Vec::new();
         for difference in &differences {
-            let (change, step) = (self.change_of_fact(difference), step_of(difference, new_id()));
+            let change = self.change_of_fact(difference);
+            let step = step_of(difference, new_id());
             let needs = next.needs_in_batch(&step, now);
             let missing = || needs.iter().find_map(|need| rights.require(need).err());
             refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
@@ -146,7 +149,8 @@ impl State {
         rights: &Rights,
         now: Timestamp,
     ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
-        let (mut present, mut wanted) = (self.facts(rights, &file.scope, now)?, file.facts.clone());
+        let mut present = self.facts(rights, &file.scope, now)?;
+        let mut wanted = file.facts.clone();
         if wanted.is_empty() && file.scope.is_empty() && !present.is_empty() {
             return Err(RefusalKind::Invalid.because(
                 "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
@@ -161,7 +165,8 @@ impl State {
                 Declaration { line: user.line, until: FOREVER },
             );
         }
-        let (mut coming, mut notes) = (Vec::new(), Vec::new());
+        let mut coming = Vec::new();
+        let mut notes = Vec::new();
         for (fact, said) in wanted {
             // Times in a file have a resolution of one second.
             if present.get(&fact).is_some_and(|until| until.secs() == said.until.secs()) {
@@ -334,7 +339,8 @@ impl State {
 
 impl FactChange {
     fn with_location(&self, refusal: AccessRefusal) -> AccessRefusal {
-        let (text, before) = (refusal.text, self.before.as_deref().unwrap_or_default());
+        let text = refusal.text;
+        let before = self.before.as_deref().unwrap_or_default();
         let place =
             self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
         refusal.kind.because(format!("{place}: {text}"))
@@ -342,7 +348,8 @@ impl FactChange {
 }
 
 fn step_of((fact, _, said): &Difference, id: ObjectId) -> PolicyChange {
-    let (until, comes) = (said.map_or(FOREVER, |said| said.until), said.is_some());
+    let until = said.map_or(FOREVER, |said| said.until);
+    let comes = said.is_some();
     let identity = |name| IdentityChange::of(name, id);
     let step = |change| PolicyChange::Identity(Box::new(change));
     let group = |name, add, remove| PolicyChange::Group { name, add, remove };

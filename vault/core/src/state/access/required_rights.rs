@@ -184,7 +184,8 @@ impl State {
         let Some(known) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, known)];
         if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
-            let (before, after) = (&known.spec.task.grants, &next.task.grants);
+            let before = &known.spec.task.grants;
+            let after = &next.task.grants;
             #[cfg(debug_assertions)]
             if planted::on(Bug::UseCheckedOnlyForNewGrants) {
                 let new: Vec<_> =

@@ -73,8 +73,8 @@ impl State {
         record: &Record,
         now: Timestamp,
     ) -> Result<(), Problem> {
-        let (allowed, ttl_secs) =
-            (self.final_request(account, order, now)?, record.request.ttl_secs);
+        let allowed = self.final_request(account, order, now)?;
+        let ttl_secs = record.request.ttl_secs;
         if record.request != (CertificateRequest { ttl_secs, ..allowed }) {
             return Err(ProblemKind::Unauthorized.because("the certificate differs from the order"));
         }
@@ -118,7 +118,8 @@ impl State {
 
 /// Returns the distinct names of an order, provided that the key allows all of them.
 fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Name>, Problem> {
-    let (mut names, mut subproblems) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut subproblems = Vec::new();
     for identifier in identifiers {
         let problem = match identifier.name() {
             Ok(name) if key.spec.allows(&name) => {

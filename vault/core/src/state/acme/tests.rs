@@ -47,7 +47,8 @@ impl Fixture {
     }
 
     fn user(&mut self, name: &str, n: u64) -> Creator {
-        let (name, policy) = (SubjectName::parse(name).unwrap(), Arc::make_mut(&mut self.0.policy));
+        let name = SubjectName::parse(name).unwrap();
+        let policy = Arc::make_mut(&mut self.0.policy);
         policy.put_identity(Identity::new(id(n), name.clone()));
         let subject = name.clone();
         policy.put_binding(Binding {
@@ -96,7 +97,8 @@ impl Fixture {
 
     fn order(&mut self, account: ObjectId) -> Result<ObjectId, ProblemKind> {
         let identifiers = vec![Identifier { kind: "dns".into(), value: NAME.into() }; 100];
-        let (id, contents) = (id(self.0.index), NewOrder { identifiers, ..NewOrder::default() });
+        let id = id(self.0.index);
+        let contents = NewOrder { identifiers, ..NewOrder::default() };
         self.change(account, ClientStep::Order(id, contents)).map(|()| id)
     }
 }
@@ -144,7 +146,8 @@ fn accounts_survive_a_clock_that_was_ahead() {
 #[test]
 fn caller_without_an_identity_cannot_create_keys() {
     let (Fixture(state, _), id, _) = with_account();
-    let (spec, now) = (state.acme.key(id).unwrap().spec.clone(), state.clock);
+    let spec = state.acme.key(id).unwrap().spec.clone();
+    let now = state.clock;
     let created = ExternalKey::new(id, spec, &state.policy.rights_of_user(None, now), now, 60);
     assert_eq!(created.unwrap_err().kind, RefusalKind::Denied);
 }
@@ -183,7 +186,8 @@ fn pending_change_by_a_replaced_key_is_refused() {
 fn finalize_is_checked_again_when_applied() {
     let (mut fixture, _, account) = with_account();
     let id = fixture.order(account).unwrap();
-    let (state, now) = (&fixture.0, fixture.0.clock);
+    let state = &fixture.0;
+    let now = fixture.0.clock;
     let order = state.acme.order(account, id, 0).unwrap();
     let mut request =
         state.final_request(state.acme.account(account).unwrap(), &order, now).unwrap();

@@ -30,7 +30,8 @@ impl State {
 
     /// Rejects a registration that conflicts with the state or exceeds a limit.
     pub fn require_registrable(&self, new: &Registration) -> Result<(), AccessRefusal> {
-        let (all, name) = (&self.registrations, new.spec.service.as_str());
+        let all = &self.registrations;
+        let name = new.spec.service.as_str();
         let why = "register with a right that it has only through an OIDC provider's group. Grant the role to the identity itself";
         new.owner.rights(&self.policy, self.clock).require(&to_register(new).to(why))?;
         if self.services.by_name(&Folded::of(name)).is_some() {
@@ -40,7 +41,8 @@ impl State {
         let replaced = all.replaced_by(new).map(|old| old.serial);
         let kept = all.of_owner(new.owner.id).filter(|one| Some(one.serial) != replaced);
         let own: Vec<&Registration> = kept.map(Arc::as_ref).chain([new]).collect();
-        let (here, mut ids) = (own.iter().filter(|one| one.agent == new.agent), BTreeSet::new());
+        let here = own.iter().filter(|one| one.agent == new.agent);
+        let mut ids = BTreeSet::new();
         if let Some(check) = here.flat_map(|one| &one.spec.checks).find(|it| !ids.insert(&it.id)) {
             let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
             return Err(RefusalKind::Invalid.because(text));

@@ -122,7 +122,8 @@ impl State {
         let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
         let taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
         if taken {
-            let (kind, name) = (ObjectKind::Token, id.to_string());
+            let kind = ObjectKind::Token;
+            let name = id.to_string();
             return Err(Refusal::NameTaken { kind, name });
         }
         if let Some(node) = returning.filter(|node| !self.nodes.contains(node)) {

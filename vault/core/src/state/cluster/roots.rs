@@ -264,7 +264,8 @@ impl State {
     /// Returns the roots that a node should trust and what it should do next, or `None` if the node
     /// does not exist.
     pub fn trust_update_for(&self, id: NodeId) -> Option<TrustInstructions> {
-        let (cluster, node) = (self.cluster.as_ref()?, self.nodes.get(&id)?);
+        let cluster = self.cluster.as_ref()?;
+        let node = self.nodes.get(&id)?;
         let turn = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
         let ack = node.trust.ack;
         Some(TrustInstructions {

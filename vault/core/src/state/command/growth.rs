@@ -136,8 +136,8 @@ impl State {
     fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
         let known = known.and_then(|id| self.services().get(id.object()));
-        let (before, own) =
-            (known.map_or(0, |one| tasks_of_service(one, nodes)), tasks_of(spec, nodes));
+        let before = known.map_or(0, |one| tasks_of_service(one, nodes));
+        let own = tasks_of(spec, nodes);
         let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
             let current = tasks_of(&known.spec, nodes);
             // If the update changes nothing, the rollback target is still the previous spec, so
@@ -173,7 +173,8 @@ impl State {
         if own.tasks > 0 {
             let nodes = self.nodes().count();
             let wanted = self.services().iter().map(|service| tasks_of_service(service, nodes));
-            let (asked, most) = (wanted.fold(all.tasks, u64::saturating_add), open(TASKS_MAX));
+            let asked = wanted.fold(all.tasks, u64::saturating_add);
+            let most = open(TASKS_MAX);
             if asked > most {
                 return Err(CapacityError::Tasks { asked, most });
             }
@@ -337,7 +338,8 @@ mod tests {
     fn changes(bytes: u64) -> [Action; 4] {
         let labels = || Some(labels(bytes));
         let web = || Box::new(ServiceSpec { labels: labels().unwrap(), ..spec("web") });
-        let (id, node) = (ObjectId::from_entropy([5; 17]), NodeId::from_entropy([2; 17]));
+        let id = ObjectId::from_entropy([5; 17]);
+        let node = NodeId::from_entropy([2; 17]);
         let object = UpdateObject {
             id,
             expected: None,
@@ -345,7 +347,9 @@ mod tests {
             limit: None,
             expiry: ExpiryChange::default(),
         };
-        let (expected, role, availability) = (None, None, None);
+        let expected = None;
+        let role = None;
+        let availability = None;
         let node = NodeUpdate { id: node, expected, role, availability, labels: labels() };
         let scaled = Box::new(ServiceSpec { replicas: 2, ..*web() });
         let update = UpdateService { id: service(), expected: None, spec: scaled };
@@ -362,7 +366,8 @@ mod tests {
         let mut state = cluster();
         state.run(2, at(11, create_secret(5, "a")));
         for (index, action) in (3..).zip(changes(LONG)) {
-            let (before, growth) = (state.whole_memory_bytes(), state.growth(&action));
+            let before = state.whole_memory_bytes();
+            let growth = state.growth(&action);
             assert!(growth.memory_bytes >= LONG, "{growth:?}");
             state.run(index, at(12, action));
             let grown = state.whole_memory_bytes() - before;
@@ -388,7 +393,8 @@ mod tests {
             let refused = CapacityError::Memory { used: most + 1, budget: most };
             assert_eq!(room(most - used + 1), Err(refused), "{actor:?}");
         }
-        let (none, much) = (Growth::default(), Growth { memory_bytes: 9_999, tasks: 9 });
+        let none = Growth::default();
+        let much = Growth { memory_bytes: 9_999, tasks: 9 };
         assert_eq!(state.check_capacity(None, none, much, 1_000), Ok(()));
         assert_eq!(much.with(much).without(much), much);
     }

@@ -196,7 +196,8 @@ impl Refusal {
 
     /// Builds the error for a reference that matches no object or more than one.
     pub fn lookup(kind: impl Into<ObjectKind>, reference: &str, failed: LookupError) -> Self {
-        let (kind, reference) = (kind.into(), reference.to_owned());
+        let kind = kind.into();
+        let reference = reference.to_owned();
         match failed {
             LookupError::NotFound => Self::NotFound { kind, reference },
             LookupError::Ambiguous(matches) => Self::Ambiguous { kind, reference, matches },

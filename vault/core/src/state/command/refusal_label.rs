@@ -57,9 +57,12 @@ mod tests {
     use crate::state::command::ObjectKind;
 
     fn refusals() -> [Refusal; 34] {
-        let (kind, name) = (ObjectKind::Secret, SecretName::parse("a").unwrap());
-        let (id, number) = (NodeId::from_entropy([1; 17]), 1);
-        let (text, token) = (String::new, TokenId::from_entropy([1; 17]));
+        let kind = ObjectKind::Secret;
+        let name = SecretName::parse("a").unwrap();
+        let id = NodeId::from_entropy([1; 17]);
+        let number = 1;
+        let text = String::new;
+        let token = TokenId::from_entropy([1; 17]);
         let named = || name.clone();
         [
             Refusal::ClusterExists,

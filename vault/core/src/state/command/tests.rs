@@ -24,7 +24,8 @@ fn rejection_messages_match_swarm() {
             service: (*service).to_owned(),
             tasks: *tasks,
         };
-        let (name, holders) = (name.clone(), holders.iter().map(holder).collect());
+        let name = name.clone();
+        let holders = holders.iter().map(holder).collect();
         Refusal::VersionHeld { kind, name, number: 2, holders, others }
     };
     let missing = |names: &[&str]| Refusal::GrantedSecretsMissing {
@@ -64,7 +65,8 @@ fn sealed() -> Sealed {
 }
 
 fn new_object(n: u8) -> NewObject {
-    let (name, labels) = (SecretName::parse("a").unwrap(), Labels::default());
+    let name = SecretName::parse("a").unwrap();
+    let labels = Labels::default();
     NewObject {
         id: id(n),
         name,
@@ -80,7 +82,10 @@ fn new_object(n: u8) -> NewObject {
 
 fn new_version(n: u8) -> NewVersion {
     let sealed = sealed();
-    let (activate, canary, label, expected) = (true, 0, None, None);
+    let activate = true;
+    let canary = 0;
+    let label = None;
+    let expected = None;
     NewVersion {
         id: id(n),
         number: 2,

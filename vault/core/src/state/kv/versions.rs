@@ -18,7 +18,8 @@ use crate::time::Timestamp;
 impl State {
     /// Returns an object's retained and destroyed versions, ordered by number.
     pub fn version_statuses(&self, object: &Versioned) -> Vec<VersionStatus> {
-        let (lifecycle, followed) = (object.lifecycle(), LazyCell::new(|| self.followed([object])));
+        let lifecycle = object.lifecycle();
+        let followed = LazyCell::new(|| self.followed([object]));
         let kept = object.versions.iter().map(|one| (one.number, one.created_at, false));
         let destroyed = lifecycle.destroyed.iter().map(|(number, at)| (*number, *at, true));
         let status = |(number, created_at, is_destroyed)| {
@@ -67,7 +68,8 @@ impl State {
         let deleted =
             due.into_iter().find(|(object, number)| !followed.contains(&(object.id, *number)));
         let Some((object, number)) = deleted else { return Ok(()) };
-        let (kind, name) = (Class::Secret.into(), object.name.clone());
+        let kind = Class::Secret.into();
+        let name = object.name.clone();
         let why =
             format!("deleted. To restore it: coffer secret undelete --version {number} '{name}'");
         Err(Refusal::VersionNeeded { kind, name, number, why })
@@ -171,7 +173,8 @@ impl State {
         secret: &Versioned,
         numbers: &BTreeSet<u32>,
     ) -> Result<(), Refusal> {
-        let (kind, name) = (Class::Secret.into(), secret.name.clone());
+        let kind = Class::Secret.into();
+        let name = secret.name.clone();
         let following = self.services_granted(secret.id).filter(|service| {
             let running =
                 self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());

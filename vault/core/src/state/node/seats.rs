@@ -83,7 +83,8 @@ impl State {
     /// that they can be compared with the actual Raft membership.
     pub fn recorded_managers(&self) -> Vec<RecordedManager> {
         let recorded = self.managers().filter_map(|node| {
-            let (name, addr) = (node.name().to_owned(), node.addr.clone());
+            let name = node.name().to_owned();
+            let addr = node.addr.clone();
             Some(RecordedManager {
                 raft_id: node.raft_id?,
                 id: node.id,

@@ -26,7 +26,8 @@ pub(in crate::state) fn require_untried(
     } else {
         return Ok(());
     };
-    let (kind, name) = (class.into(), object.name.clone());
+    let kind = class.into();
+    let name = object.name.clone();
     Err(Refusal::VersionNeeded { kind, name, number, why: why.to_owned() })
 }
 
@@ -176,9 +177,10 @@ impl State {
         let version =
             before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
         let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
-        let (started_at, result) =
-            (before.canary_started_at(before.version(version)?), result.clone());
-        let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
+        let started_at = before.canary_started_at(before.version(version)?);
+        let result = result.clone();
+        let old = format!("v{version} running");
+        let new = format!("v{version} {}", result.word());
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
         self.canary_authors.remove(&after.id);
         self.canary_outcomes.insert(after.id, Arc::new(outcome));
@@ -194,7 +196,9 @@ impl State {
         class: Class,
         object: &Versioned,
     ) -> Result<RolledBack, Refusal> {
-        let (id, current, name) = (object.id, object.current(), object.name.clone());
+        let id = object.id;
+        let current = object.current();
+        let name = object.name.clone();
         if let Some(from) = object.canary_version() {
             return Ok(RolledBack { id, from, to: current, was_canary: true });
         }

@@ -38,7 +38,8 @@ impl State {
             }
         }
         let Some((why, services)) = broken.pop_first() else { return Ok(()) };
-        let (name, services) = (before.name.clone(), services.into_iter().collect());
+        let name = before.name.clone();
+        let services = services.into_iter().collect();
         Err(Refusal::BreaksGrants { kind: class.into(), name, why: why.to_string(), services })
     }
 
@@ -67,7 +68,8 @@ impl State {
 /// Rejects a grant that its version, or the version of a running canary, cannot serve.
 pub(in crate::state) fn require_servable(grant: &Grant, object: &Versioned) -> Result<(), Refusal> {
     let Some(why) = breakage(grant, object, object) else { return Ok(()) };
-    let (class, name) = (grant.class, &object.name);
+    let class = grant.class;
+    let name = &object.name;
     let text = format!("cannot grant {class} '{name}': {why}. Check the grant's field and version");
     Err(RefusalKind::Invalid.because(text).into())
 }

@@ -406,7 +406,8 @@ impl State {
             {
                 return Ok(());
             }
-            let (kind, name) = (class.into(), object.name.clone());
+            let kind = class.into();
+            let name = object.name.clone();
             let why = format!(
                 "held by a container or a systemd unit: see 'coffer {class} versions {}', or use --force",
                 crate::words::quoted(&name)
@@ -417,7 +418,8 @@ impl State {
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);
         let others = u64::try_from(others).unwrap_or(u64::MAX);
         holders.truncate(HOLDERS_NAMED_MAX);
-        let (kind, name) = (class.into(), object.name.clone());
+        let kind = class.into();
+        let name = object.name.clone();
         Err(Refusal::VersionHeld { kind, name, number, holders, others })
     }
 }

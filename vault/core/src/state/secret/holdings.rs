@@ -240,7 +240,8 @@ impl State {
     /// Describes the ways in which a service can currently read an object without leaving an audit
     /// record.
     pub fn audit_blind_spots(&self, service: &Service, object: ObjectId) -> BTreeSet<String> {
-        let (name, is_volume) = (&service.spec.name, service.spec.is_volume());
+        let name = &service.spec.name;
+        let is_volume = service.spec.is_volume();
         let explain = |node| {
             let host = self.node_name(node);
             let report = self.volume_report(node);

@@ -157,7 +157,8 @@ impl State {
         for number in &older {
             secret.destroy(*number);
         }
-        let (version, new) = (new.number, NewVersion { activate: false, canary: 0, ..new });
+        let version = new.number;
+        let new = NewVersion { activate: false, canary: 0, ..new };
         let secret = self.with_version(stamp, Class::Secret, &secret, new)?;
         self.put(stamp, Class::Secret, vec![secret]);
         rotation.enter(RoundStep::Testing { version, since_index: stamp.index }, stamp.at);
@@ -177,7 +178,8 @@ impl State {
         version: u32,
     ) -> Result<String, Refusal> {
         self.refuse_deleted(before, version, stamp.at)?;
-        let (mut secret, wanted) = (before.clone(), rotation.schedule.canary);
+        let mut secret = before.clone();
+        let wanted = rotation.schedule.canary;
         // A canary that no task takes part in must not be reported as passed.
         let tasks = if can_be_tried(self, before.id) { wanted } else { 0 };
         if tasks == 0 {

@@ -91,11 +91,13 @@ struct Comparison<'a> {
 impl State {
     /// Returns the recipients of an object, by the name of their service or volume.
     pub fn recipients(&self, object: &Versioned) -> BTreeMap<String, RecipientGroup> {
-        let (mut groups, mut orders) = (BTreeMap::new(), CanaryOrders::default());
+        let mut groups = BTreeMap::new();
+        let mut orders = CanaryOrders::default();
         let mut on_nodes = BTreeMap::new();
         for id in self.services_holding(object.id) {
             let service = self.services.get(id.object()).map(AsRef::as_ref);
-            let (name, granted) = (self.holder_name(id), deliveries(service, object));
+            let name = self.holder_name(id);
+            let granted = deliveries(service, object);
             let lasting = service.filter(|one| !granted.is_empty() && !one.spec.is_job());
             let mut missing = lasting.map_or(0, |one| wanted_tasks(self, one));
             let mut recipients = Vec::new();

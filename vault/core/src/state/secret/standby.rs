@@ -70,7 +70,8 @@ impl State {
 
 impl HolderSearch<'_> {
     fn run(&self) -> Option<Obstacle> {
-        let (state, id) = (self.state, self.secret.id);
+        let state = self.state;
+        let id = self.secret.id;
         let services = state.services_holding(id);
         // Tasks that have exited count, because a volume's files outlive its task.
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
@@ -154,7 +155,8 @@ impl HolderSearch<'_> {
 
     /// Describes a holder that is behind. `advice` applies unless its node is down.
     fn behind(&self, service: &str, holder: &str, node: NodeId, advice: &str) -> Obstacle {
-        let (host, is_down) = (self.state.node_name(node), self.is_down(node));
+        let host = self.state.node_name(node);
+        let is_down = self.is_down(node);
         let problem = if self.wanted.is_standby {
             "may not have the new version as standby yet"
         } else {

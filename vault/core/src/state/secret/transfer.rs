@@ -83,7 +83,8 @@ impl State {
     /// the whole secret if it moves into another team's quota.
     pub(in crate::state) fn rename_bytes(&self, id: ObjectId, name: &SecretName) -> u64 {
         let Some(secret) = self.secrets().get(id) else { return 0 };
-        let (old, new) = (secret.name.as_str(), name.as_str());
+        let old = secret.name.as_str();
+        let new = name.as_str();
         let specs = self.services.iter().flat_map(|service| all_specs(service));
         let grants = specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == id);
         let copies = grants.count().saturating_add(1);

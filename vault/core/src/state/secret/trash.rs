@@ -113,7 +113,8 @@ impl State {
         };
         let needed = used.saturating_sub(limit);
         let wanted = needed.saturating_add((limit / 100).min(HEADROOM_BYTES_MAX));
-        let (mut ids, mut freed) = (Vec::new(), 0_u64);
+        let mut ids = Vec::new();
+        let mut freed = 0_u64;
         for one in self.deleted_of_team(name) {
             let after = freed.saturating_add(one.secret.memory_bytes());
             if freed >= needed && after > wanted {
@@ -214,7 +215,8 @@ impl State {
     }
 
     fn undelete(&mut self, stamp: &mut Stamp, ids: &[ObjectId]) -> Result<Outcome, Refusal> {
-        let (kind, mut names) = (ObjectKind::Secret, BTreeSet::new());
+        let kind = ObjectKind::Secret;
+        let mut names = BTreeSet::new();
         for name in ids.iter().filter_map(|id| Some(&self.trash.get(*id)?.secret.name)) {
             if self.secrets().by_name(&name.folded()).is_some() {
                 let text = format!(

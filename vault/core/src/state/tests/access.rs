@@ -49,7 +49,8 @@ fn subject(name: &str) -> SubjectName {
 /// Parses a binding such as `alice admin shop-*`.
 fn binding(text: &str, until: Timestamp) -> Binding {
     let [name, role, names] = text.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
-    let (role, names) = (Bound::parse(role).unwrap(), Names::parse(names).unwrap());
+    let role = Bound::parse(role).unwrap();
+    let names = Names::parse(names).unwrap();
     Binding { subject: subject(name), role, names, until }
 }
 
@@ -81,7 +82,8 @@ fn invite(name: &str, code: &str) -> Action {
 }
 
 fn log_in(session: &str, ssh_key: &str, code: Option<&str>) -> Action {
-    let (by, code) = (Fingerprint(bytes_of(ssh_key)), code.map(|code| CodeDigest(bytes_of(code))));
+    let by = Fingerprint(bytes_of(ssh_key));
+    let code = code.map(|code| CodeDigest(bytes_of(code)));
     Action::Access(PolicyChange::Login { session: key_of(session), by, code })
 }
 
@@ -200,7 +202,8 @@ fn shop() -> World {
 }
 
 fn token(role: Role) -> Action {
-    let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
+    let id = TokenId::from_entropy(entropy(40));
+    let digest = TokenDigest([2; 32]);
     Action::Cluster(ClusterAction::CreateToken(NewToken {
         id,
         role,
@@ -221,7 +224,8 @@ fn each_role_allows_exactly_its_actions() {
         Class::Secret,
         vec![NewObject { driver, ..new_secret(9, "shop-x") }],
     ));
-    let (id, availability) = (NodeId::from_entropy(entropy(2)), Some(Availability::Drain));
+    let id = NodeId::from_entropy(entropy(2));
+    let availability = Some(Availability::Drain);
     let drain = Action::Node(NodeAction::Update(NodeUpdate {
         id,
         expected: None,
@@ -315,8 +319,8 @@ fn rollback_requires_use_of_restored_grants() {
 #[test]
 fn denial_names_missing_right_but_no_hidden_objects() {
     let world = shop();
-    let (hidden, remove) =
-        (id_of("bank-db"), |name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name))));
+    let hidden = id_of("bank-db");
+    let remove = |name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)));
     for (session, action, expected) in [
         (
             "ci",
@@ -345,7 +349,8 @@ fn denial_names_missing_right_but_no_hidden_objects() {
 #[test]
 fn grant_cannot_outlast_the_granters_own_rights() {
     let mut world = World::of(&["temp", "bob developer *", "eve"]);
-    let (hour, more) = (world.later(3_600), world.later(3_601));
+    let hour = world.later(3_600);
+    let more = world.later(3_601);
     world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
     let resume = change("bob", |bob| bob.is_suspended = Some(false));
     for action in [
@@ -452,7 +457,8 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
     world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
-    let (id, number) = (id_of("shop-conf"), 2);
+    let id = id_of("shop-conf");
+    let number = 2;
     let version = NewVersion {
         form: Form::default(),
         id,
@@ -490,7 +496,8 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
 #[test]
 fn failing_task_cannot_regain_a_removed_secret() {
     for (after, expected) in [(&["shop-key"][..], "bank-db"), (&[], "")] {
-        let (mut world, id) = (shop(), id_of("shop-pay"));
+        let mut world = shop();
+        let id = id_of("shop-pay");
         world.root([update(reading("shop-pay", after))]);
         let turn = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
         world.root([Action::Service(ServiceAction::ChangeTasks(vec![

@@ -69,7 +69,8 @@ fn healthy_canary_rolls_out_to_all_tasks() {
         state.run(6, at(100, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
     let monitor = state.services().get(service(20).object()).unwrap().spec.update.monitor_ns;
-    let (mut watched, start) = (CanaryTimers::default(), moment(200));
+    let mut watched = CanaryTimers::default();
+    let start = moment(200);
     let end = start.plus(monitor);
     let mut decide = |state: &State, now| decide(state, now, &mut watched);
     report(&mut state, 30, TaskState::Running, 2);

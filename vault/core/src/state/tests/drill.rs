@@ -127,7 +127,8 @@ fn node_can_join_in_every_rotation_phase() {
         drill.begin();
         drill.reach(Some(phase));
         let signer = drill.state.cluster().unwrap().signer().generation;
-        let (old, new) = (Generation(1), Generation(2));
+        let old = Generation(1);
+        let new = Generation(2);
         let other = if signer == old { new } else { old };
         let refused = drill.act(admit_by(9, Role::Worker, other));
         assert_eq!(refused, Outcome::Refused(RootRefusal::Signer.into()), "{phase:?}");

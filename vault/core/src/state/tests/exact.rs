@@ -178,7 +178,8 @@ fn change_indexes_track_the_last_relevant_entry() {
 /// This test inserts the second node directly into the state instead of applying a join command.
 #[test]
 fn placement_ignores_exited_tasks() {
-    let (mut state, idle) = (with_task(), NodeId::from_entropy(entropy(3)));
+    let mut state = with_task();
+    let idle = NodeId::from_entropy(entropy(3));
     let other = Node { id: idle, ..Node::clone(state.node(node()).unwrap()) };
     state.nodes.insert(other);
     for (n, index) in [(2, 10), (3, 20), (4, 30)] {
@@ -224,8 +225,11 @@ fn with_all() -> State {
     state.run(7, at(70, Action::Keys(KeysAction::UseEpoch(in_use))));
     let unlock_key = Sealed { epoch: Epoch(2), ..sealed() };
     state.run(7, at(70, Action::Keys(KeysAction::SetAutolock(Some(unlock_key)))));
-    let (id, digest) = (TokenId::from_entropy(entropy(7)), TokenDigest([7; 32]));
-    let (ttl_secs, uses_max, returning) = (None, None, None);
+    let id = TokenId::from_entropy(entropy(7));
+    let digest = TokenDigest([7; 32]);
+    let ttl_secs = None;
+    let uses_max = None;
+    let returning = None;
     let token = NewToken { id, role: Role::Worker, digest, ttl_secs, uses_max, returning };
     state.run(7, at(70, Action::Cluster(ClusterAction::CreateToken(token))));
     state.wanted_epoch = Epoch(3);

@@ -47,7 +47,9 @@ pub(super) fn with_tasks() -> State {
         let spec = ServiceSpec { replicas: 2, ..granting(name, grants) };
         state.run(3, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
         let create = |(slot, id): (u64, &u8)| {
-            let (id, service, node) = (task(*id), service(n), node());
+            let id = task(*id);
+            let service = service(n);
+            let node = node();
             TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
         };
         let changes = (1..).zip(slots).map(create).collect();
@@ -107,7 +109,8 @@ fn destroying_a_held_version_requires_force() {
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
     let holder = |service: &str, tasks| HolderName { service: service.to_owned(), tasks };
     let held_by = |holders| {
-        let (kind, name) = (ObjectKind::Secret, SecretName::parse("a").unwrap());
+        let kind = ObjectKind::Secret;
+        let name = SecretName::parse("a").unwrap();
         Outcome::Refused(Refusal::VersionHeld { kind, name, number: 1, holders, others: 0 })
     };
     let all = held_by(vec![holder("api", 1), holder("web", 2)]);
@@ -202,7 +205,8 @@ fn report_that_changes_nothing_is_filtered_out() {
         let own = state.tasks().get(task(30)).unwrap();
         state.filter_report(own, reports.remove(0)).map(|report| report.held)
     };
-    let (granted, foreign) = (held(5, 1), held(6, 1));
+    let granted = held(5, 1);
+    let foreign = held(6, 1);
     for (seen, task_state, says, expected) in [
         (0, TaskState::Running, None, None),
         (0, TaskState::Running, Some(vec![granted]), None),
@@ -256,7 +260,8 @@ fn in_transit_version_is_held_until_nodes_catch_up() {
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
     // Only version 1 is recorded, but any task may have received version 2 by now.
     assert_eq!(holders(&state), [held_by(1, "api", 1), held_by(1, "web", 2)]);
-    let (api, web) = (|tasks| ("api".to_owned(), tasks), |tasks| ("web".to_owned(), tasks));
+    let api = |tasks| ("api".to_owned(), tasks);
+    let web = |tasks| ("web".to_owned(), tasks);
     assert_eq!(holders_of_2(&state), [api(1), web(2)]);
     // A report that predates the rotations does not show whether the task received version 2.
     state.run(7, at(30, report_at(4, 30, TaskState::Running, Some(vec![held(5, 1)]))));
@@ -346,7 +351,9 @@ fn only_labels_that_tasks_follow_protect_a_version() {
         let name = ["blue", "pinned"][usize::from(n - 20)];
         let spec = granting(name, vec![grant]);
         state.run(4, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
-        let (id, service, node) = (task(n), service(n), node());
+        let id = task(n);
+        let service = service(n);
+        let node = node();
         let create =
             TaskChange::Create(NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] });
         state.run(5, at(30, Action::Service(ServiceAction::ChangeTasks(vec![create]))));

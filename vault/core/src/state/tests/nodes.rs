@@ -134,7 +134,8 @@ fn last_manager_cannot_be_demoted() {
 
 #[test]
 fn node_stays_a_manager_until_demotion_finishes() {
-    let (mut state, id) = (managers(3), node_id(3));
+    let mut state = managers(3);
+    let id = node_id(3);
     let role = |role| at(30, Action::Node(NodeAction::Update(change(3, role))));
     let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
         .map(|step| at(30, seat_change(&state, id, step)));
@@ -494,7 +495,9 @@ fn only_engines_store_their_latest_certificate_request() {
     state.run(60, at(22, Action::Node(NodeAction::Admit(Box::new(engine(5))))));
     state.run(61, at(22, admit(6, Role::Worker)));
     for (n, expected) in [(5, Some(Engine { request: vec![9] })), (6, None)] {
-        let (pin, certificate, role) = (KeyPin([n + 50; 32]), "pem".into(), Role::Worker);
+        let pin = KeyPin([n + 50; 32]);
+        let certificate = "pem".into();
+        let role = Role::Worker;
         let issued = Issued {
             pin,
             certificate,
@@ -515,7 +518,8 @@ fn worker_description_marks_it_ready_and_is_idempotent() {
     state.run(60, at(22, admit(5, Role::Worker)));
     let machine = Machine { os: "linux".into(), ..Machine::default() };
     let said = |version: &str| {
-        let (hostname, engine_version) = ("worker".into(), version.into());
+        let hostname = "worker".into();
+        let engine_version = version.into();
         let said = WorkerDescription {
             hostname,
             engine_version,

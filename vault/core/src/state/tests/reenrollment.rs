@@ -17,8 +17,11 @@ fn with_worker(expiry_secs: u64) -> State {
 }
 
 fn bound_token(n: u8) -> Action {
-    let (id, digest) = (TokenId::from_entropy(entropy(77)), TokenDigest([7; 32]));
-    let (role, ttl_secs, uses_max) = (Role::Worker, None, Some(1));
+    let id = TokenId::from_entropy(entropy(77));
+    let digest = TokenDigest([7; 32]);
+    let role = Role::Worker;
+    let ttl_secs = None;
+    let uses_max = Some(1);
     let returning = Some(node_id(n));
     Action::Cluster(ClusterAction::CreateToken(NewToken {
         id,
@@ -83,7 +86,9 @@ fn reenrollment_records_the_workers_new_credentials() {
     };
     state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(brought.clone())))));
     let back = Node::clone(state.node(node_id(3)).unwrap());
-    let (id, meta, hostname) = (node_id(3), back.meta, "host-3".to_owned());
+    let id = node_id(3);
+    let meta = back.meta;
+    let hostname = "host-3".to_owned();
     let confirmed = Some(crate::node::ConfirmedAttributes::default());
     assert_eq!(back, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..brought });
 }

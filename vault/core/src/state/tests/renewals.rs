@@ -42,7 +42,8 @@ fn key_in_use_survives_unfinished_renewals() {
     state.run(7, at(20, admit(3, Role::Worker)));
     let pins = |state: &State| state.node(node_id(3)).unwrap().pins.clone();
     let renew = |proven: u8, n: u8| {
-        let (pin, certificate) = (KeyPin([n; 32]), "pem".to_owned());
+        let pin = KeyPin([n; 32]);
+        let certificate = "pem".to_owned();
         let issued = Issued {
             pin,
             certificate,

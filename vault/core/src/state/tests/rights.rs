@@ -20,8 +20,11 @@ fn by(caller: Caller, action: Action) -> Command {
 }
 
 fn token(role: Role) -> Action {
-    let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
-    let (ttl_secs, uses_max, returning) = (None, None, None);
+    let id = TokenId::from_entropy(entropy(40));
+    let digest = TokenDigest([2; 32]);
+    let ttl_secs = None;
+    let uses_max = None;
+    let returning = None;
     Action::Cluster(ClusterAction::CreateToken(NewToken {
         id,
         role,
@@ -155,7 +158,8 @@ fn rootless_owner_is_root_only_in_rootless_clusters() {
 fn described(hostname: &str, zone: Option<&str>) -> Action {
     let labels = zone.map(|zone| ("zone".to_owned(), zone.to_owned())).into_iter().collect();
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
-    let (hostname, engine_version) = (hostname.to_owned(), "1".to_owned());
+    let hostname = hostname.to_owned();
+    let engine_version = "1".to_owned();
     let said = WorkerDescription { hostname, engine_version, level: Level::FIRST, machine };
     Action::Node(NodeAction::Describe(node_id(4), Box::new(said)))
 }
@@ -213,7 +217,8 @@ fn former_manager_is_trusted_while_its_description_is_unchanged() {
 #[test]
 fn ambiguous_node_reference_lists_both_matches() {
     let mut state = managers(2);
-    let (first, second) = (node_id(2), node_id(3));
+    let first = node_id(2);
+    let second = node_id(3);
     state.run(60, at(30, admit(4, Role::Worker)));
     let start = first.as_str().split_at(9).0.to_owned();
     for (hostname, reference, fits) in [

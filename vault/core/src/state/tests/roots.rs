@@ -176,8 +176,11 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     take(&mut state, 62, RotationStep::RequestRenewal(1, vec![node_id(3)]));
     assert_eq!(renews(&state), [false, true]);
     let renew = |issuer| {
-        let (pin, certificate, request) = (KeyPin([33; 32]), "pem 3".into(), Vec::new());
-        let (expiry_secs, role) = (9, Role::Manager);
+        let pin = KeyPin([33; 32]);
+        let certificate = "pem 3".into();
+        let request = Vec::new();
+        let expiry_secs = 9;
+        let role = Role::Manager;
         let issued = Issued { pin, certificate, expiry_secs, role, request, issuer };
         Action::Node(NodeAction::Renew(node_id(3), issued, None))
     };
@@ -233,7 +236,8 @@ fn root(generation: u32) -> (String, KeyPin) {
 #[test]
 fn aborted_or_compromised_root_is_denied_permanently() {
     use Phase::{Reissuing, Retiring, Trusting, Withdrawing};
-    let ((old, old_pin), (new, new_pin)) = (root(1), root(2));
+    let (old, old_pin) = root(1);
+    let (new, new_pin) = root(2);
     let enter = RotationStep::Enter;
     let through = [enter(1, Trusting), enter(1, Reissuing), enter(1, Retiring)];
     let ended = [&through[..], &[finish(1, Retiring)]].concat();
@@ -255,7 +259,8 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         first.cluster.root_certificate.clone_from(&old);
         let mut state = State::default();
         state.run(1, at(10, Action::Cluster(ClusterAction::Create(first))));
-        let (certificate, link) = (new.clone(), String::new());
+        let certificate = new.clone();
+        let link = String::new();
         let first = Begin { mode, certificate, link, ..begin(1, 2) };
         assert_eq!(take(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
         for (secs, step) in (3..).zip(steps) {

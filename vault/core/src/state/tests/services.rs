@@ -27,7 +27,8 @@ fn with_service(follow: Follow) -> State {
     let spec = granting("web", vec![grant(id(5), "a", "x")]);
     let spec = Box::new(with(spec, |task| task.follow = follow));
     state.run(3, at(30, Action::Service(ServiceAction::Create(service_id(), spec))));
-    let (id, node) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(2)));
+    let id = TaskId::from_entropy(entropy(30));
+    let node = NodeId::from_entropy(entropy(2));
     let new = NewTask { id, service: service_id(), slot: 1, node, attempt: 0, beside: vec![] };
     state
         .run(4, at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))));
@@ -115,7 +116,8 @@ fn stopping_task_or_removed_grant_gets_no_updates() {
             assert_eq!(versions(&state), (vec![expected], 5), "{follow:?} {is_running}");
             // A running task keeps its version, and one that has not started gets the version it
             // was created with.
-            let (kept, begun) = ((vec![None], 5), (vec![Some(1).filter(|_| !is_running)], 5));
+            let kept = (vec![None], 5);
+            let begun = (vec![Some(1).filter(|_| !is_running)], 5);
             let mut stopped = state.clone();
             let stop = TaskChange::Desire(task, TaskState::Shutdown);
             stopped.run(6, at(40, Action::Service(ServiceAction::ChangeTasks(vec![stop]))));
@@ -130,7 +132,8 @@ fn stopping_task_or_removed_grant_gets_no_updates() {
 #[test]
 fn node_is_sent_only_its_own_tasks_and_values() {
     let mut state = with_service(Follow::default());
-    let (task, other) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(9)));
+    let task = TaskId::from_entropy(entropy(30));
+    let other = NodeId::from_entropy(entropy(9));
     let node = state.tasks().get(task).unwrap().node;
     assert_eq!(state.assignments(other), BTreeMap::new());
     let sent = state.assignments(node);
@@ -155,7 +158,8 @@ fn ran(state: &State, task: TaskId) -> TaskStatus {
 }
 
 fn running(task: TaskId) -> Action {
-    let (state, at) = (TaskState::Running, Timestamp::default());
+    let state = TaskState::Running;
+    let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let node = NodeId::from_entropy(entropy(2));
     Action::Service(ServiceAction::ReportTasks(
@@ -203,7 +207,8 @@ fn manual_rollback_bumps_the_version_index() {
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare)));
     state.run(6, at(50, Action::Service(ServiceAction::Rollback(service_id(), Some(5)))));
-    let (created_at, updated_at) = (Timestamp::from_nanos(30), Timestamp::from_nanos(50));
+    let created_at = Timestamp::from_nanos(30);
+    let updated_at = Timestamp::from_nanos(50);
     assert_eq!(service(&state).meta, Meta { version_index: 6, created_at, updated_at });
 }
 
@@ -234,8 +239,10 @@ fn only_the_newest_old_specs_are_kept() {
     for n in 1..=u8::try_from(FORMER_SPECS_MAX + 2).unwrap() {
         let index = 10 * u64::from(n);
         state.run(index, at(40, update(None, called(&spec, n))));
-        let (id, slot) = (TaskId::from_entropy(entropy(n + 30)), u64::from(n) + 1);
-        let (service, node) = (service_id(), NodeId::from_entropy(entropy(2)));
+        let id = TaskId::from_entropy(entropy(n + 30));
+        let slot = u64::from(n) + 1;
+        let service = service_id();
+        let node = NodeId::from_entropy(entropy(2));
         let new = NewTask { id, service, slot, node, attempt: 0, beside: vec![] };
         state.run(
             index + 1,

@@ -53,10 +53,13 @@ fn lag_reason_depends_on_secret_update_mode() {
         (Follow::Pinned, "1", 1, Exempt(VersionRef::Number(1))),
         (Follow::default(), "1", 1, Exempt(VersionRef::Number(1))),
     ] {
-        let (state, version) = (&mut with_secret(), VersionRef::parse(version).unwrap());
+        let state = &mut with_secret();
+        let version = VersionRef::parse(version).unwrap();
         let mut spec = granting("web", vec![Grant { version, ..grant(id(5), "a", "x") }]);
         Arc::make_mut(&mut spec.task).follow = follow;
-        let (id, service, node) = (task(30), service(20), node());
+        let id = task(30);
+        let service = service(20);
+        let node = node();
         run(state, Action::Service(ServiceAction::Create(service, Box::new(spec))));
         let new = NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] };
         run(state, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));

@@ -46,7 +46,9 @@ pub(super) fn verifying() -> State {
     let mut state = with_secret();
     run(&mut state, pending(2));
     run(&mut state, create(20, "web", &["current", "standby"]));
-    let (id, service, node) = (task(30), service(20), node());
+    let id = task(30);
+    let service = service(20);
+    let node = node();
     let new = NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] };
     run(&mut state, change(TaskChange::Create(new)));
     state
@@ -169,9 +171,11 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
         ([2, 1], [2, 1], "timed out", "timed out"),
         ([2, 1], [2, 1], "", ""),
     ] {
-        let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Nothing);
+        let kind = HolderKind::Unit;
+        let on_rotation = OnRotation::Nothing;
         let consumers = vec![Consumer { kind, name: "u".into(), held: pair(loaded), on_rotation }];
-        let (volume, shown) = ("web".into(), pair(shown));
+        let volume = "web".into();
+        let shown = pair(shown);
         let volumes = vec![VolumeUse { volume, shown, consumers, ..VolumeUse::default() }];
         let report =
             VolumeReport { volumes, blind_spot: blind_spot.into(), ..VolumeReport::default() };

@@ -25,7 +25,8 @@ fn digest(n: u16) -> TokenDigest {
 }
 
 fn new(n: u16, role: Role, ttl_secs: Option<u64>, uses_max: Option<u32>) -> Action {
-    let (id, digest) = (token_id(n), digest(n));
+    let id = token_id(n);
+    let digest = digest(n);
     let returning = None;
     Action::Cluster(ClusterAction::CreateToken(NewToken {
         id,
@@ -131,7 +132,8 @@ fn another_nodes_key_cannot_join_or_renew() {
     }
     assert_eq!(state.node(node(1, Role::Manager).id).cloned(), before);
     assert_eq!(state.run(6, at(30, join(2, Role::Manager, 2))), joined(2));
-    let (pin, certificate) = (node(1, Role::Manager).pins[0], "pem".to_owned());
+    let pin = node(1, Role::Manager).pins[0];
+    let certificate = "pem".to_owned();
     let issued = Issued {
         pin,
         certificate,
@@ -242,8 +244,11 @@ fn token_limit_evicts_expired_tokens() {
 fn tokens_are_unique_and_found_by_id_or_prefix() {
     let mut state = with_token(None, None);
     for again in [new(1, Role::Manager, None, None), {
-        let (id, digest) = (token_id(2), digest(1));
-        let (role, ttl_secs, uses_max) = (Role::Worker, None, None);
+        let id = token_id(2);
+        let digest = digest(1);
+        let role = Role::Worker;
+        let ttl_secs = None;
+        let uses_max = None;
         let returning = None;
         Action::Cluster(ClusterAction::CreateToken(NewToken {
             id,
@@ -258,7 +263,8 @@ fn tokens_are_unique_and_found_by_id_or_prefix() {
         assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     }
     state.run(4, at(30, new(2, Role::Worker, None, None)));
-    let (first, second) = (token_id(1), token_id(2));
+    let first = token_id(1);
+    let second = token_id(2);
     let shared = first.as_str().bytes().zip(second.as_str().bytes()).take_while(|(a, b)| a == b);
     let (shared, _) = first.as_str().split_at(shared.count());
     let found = |reference: &str| state.tokens().find(reference).map(|token| token.id);
@@ -288,7 +294,9 @@ enum TokenCommand {
 }
 
 fn step() -> impl Strategy<Value = TokenCommand> {
-    let (token, node, key) = (0..3_u16, 0..6_u16, 0..6_u8);
+    let token = 0..3_u16;
+    let node = 0..6_u16;
+    let key = 0..6_u8;
     let least = prop::option::of(1..4_u8);
     prop_oneof![
         2 => (token.clone(), any::<bool>(), least.clone(), least)
@@ -313,13 +321,15 @@ fn action(state: &State, step: &TokenCommand) -> Action {
         TokenCommand::Join(n, key, by) => {
             let role = by.and_then(|by| state.tokens().get(token_id(by))).map(|token| token.role);
             let node = node(n, role.unwrap_or(Role::Worker));
-            let (token, pins) = (by.map(token_id), vec![pin(key)]);
+            let token = by.map(token_id);
+            let pins = vec![pin(key)];
             Action::Node(NodeAction::Admit(Box::new(Node { pins, token, ..node })))
         }
         TokenCommand::Renew(n, old, new) => {
             let id = node(n, Role::Worker).id;
             let role = state.node(id).map_or(Role::Worker, |node| node.role);
-            let (pin_new, certificate) = (pin(new), "pem".to_owned());
+            let pin_new = pin(new);
+            let certificate = "pem".to_owned();
             let issued = Issued {
                 pin: pin_new,
                 certificate,
@@ -332,8 +342,11 @@ fn action(state: &State, step: &TokenCommand) -> Action {
         }
         TokenCommand::Remove(n) => Action::Node(NodeAction::Remove(node(n, Role::Worker).id, true)),
         TokenCommand::Demote(n) => {
-            let (id, role) = (node(n, Role::Worker).id, Some(Role::Worker));
-            let (expected, availability, labels) = (None, None, None);
+            let id = node(n, Role::Worker).id;
+            let role = Some(Role::Worker);
+            let expected = None;
+            let availability = None;
+            let labels = None;
             Action::Node(NodeAction::Update(NodeUpdate {
                 id,
                 expected,

@@ -25,7 +25,9 @@ pub(super) fn rotated() -> State {
         ServiceSpec { labels, replicas: 2, ..granting("shop", vec![grant(id(5), "a", "x")]) };
     run(&mut state, Action::Service(ServiceAction::Create(service(20), Box::new(spec))));
     let create = |n: u8| {
-        let (id, service, node) = (task(n), service(20), node_id(n));
+        let id = task(n);
+        let service = service(20);
+        let node = node_id(n);
         let slot = u64::from(n) - 1;
         TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
     };
@@ -36,9 +38,11 @@ pub(super) fn rotated() -> State {
 
 /// Reports a unit that holds version 1, and returns whether the node may restart it.
 pub(super) fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
-    let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Restart);
+    let kind = HolderKind::Unit;
+    let on_rotation = OnRotation::Restart;
     let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
-    let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
+    let volume = "shop".to_owned();
+    let shown = vec![held(5, shown)];
     let volumes = vec![VolumeUse { volume, shown, consumers: vec![unit], restart }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
     run(state, Action::Service(ServiceAction::ReportVolumes(node_id(node), Box::new(report))));
@@ -110,7 +114,8 @@ fn volume_counts_as_outdated_until_node_reports_containers() {
         TaskReport { task: task(2), status, held: Some(vec![held(5, 2)]), seen: state.index() };
     run(state, Action::Service(ServiceAction::ReportTasks(node_id(2), vec![running])));
     for (shown, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
-        let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
+        let volume = "shop".to_owned();
+        let shown = vec![held(5, shown)];
         let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
         let report = VolumeReport { volumes, ..VolumeReport::default() };
         run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
@@ -121,7 +126,8 @@ fn volume_counts_as_outdated_until_node_reports_containers() {
 #[test]
 fn unresponsive_engine_affects_only_its_mounted_volumes() {
     let state = &mut rotated();
-    let (volume, shown) = ("shop".to_owned(), vec![held(5, 2)]);
+    let volume = "shop".to_owned();
+    let shown = vec![held(5, 2)];
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, blind_spot: "silent".into(), ..VolumeReport::default() };
     run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));

@@ -184,7 +184,8 @@ impl State {
                 new.map_or(u64::MAX, |record| record.index)
             }
         };
-        let (name, scope) = (one.task_name(), one.service.spec.name.to_string());
+        let name = one.task_name();
+        let scope = one.service.spec.name.to_string();
         let task = format!("task {name} on {}", self.node_name(one.task.node));
         let is_notified = one.grant.signal.is_some() || one.grant.exec.is_some();
         let (needs_operator, text) = match one.holding.map(|it| (&it.report, it.at_secs)) {
@@ -268,7 +269,8 @@ impl State {
     fn overdue_outside(&self, now_secs: u64) -> Vec<(String, String)> {
         let mut overdue = BTreeSet::new();
         for record in self.workload.records.after(None) {
-            let (request, status) = (&record.request, self.certificate_status(record, now_secs));
+            let request = &record.request;
+            let status = self.certificate_status(record, now_secs);
             if request.holder.service().is_some() || !status.is_in_use() {
                 continue;
             }

@@ -339,8 +339,8 @@ impl State {
 
     /// Deletes the shared keys that a changed or removed service no longer needs.
     pub(in crate::state) fn drop_unused_certificates(&mut self, id: ServiceId) {
-        let (needed, exists) =
-            (self.certificate_grants(id), self.services.get(id.object()).is_some());
+        let needed = self.certificate_grants(id);
+        let exists = self.services.get(id.object()).is_some();
         let workload = self.workload_mut();
         let own = workload.shared.range((id, ObjectId::LEAST)..).take_while(|(at, _)| at.0 == id);
         let unused = own
@@ -370,7 +370,8 @@ fn should_run(task: &Task) -> bool {
 }
 
 fn holder_of(task: &Task, granted: &CertificateGrant) -> Holder {
-    let (service, grant) = (task.service, granted.digest());
+    let service = task.service;
+    let grant = granted.digest();
     match granted.per {
         Per::Service => Holder::Service { service, grant },
         Per::Task => Holder::Task { service, grant, task: task.id, node: task.node },

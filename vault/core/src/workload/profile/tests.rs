@@ -95,10 +95,12 @@ fn terms_come_from_the_profile_and_holder() {
     assert_eq!(terms(spec("a.test", ""), Holder::User), plain);
     let acme = Holder::Acme { key: ObjectId::LEAST, account: ObjectId::LEAST };
     assert_eq!(terms(spec("a.test", ""), acme).ttl_secs, 90 * DAY);
-    let (common_name, trust_domain) = ("service".into(), "corp".into());
+    let common_name = "service".into();
+    let trust_domain = "corp".into();
     let spiffe =
         terms(ProfileSpec { common_name, trust_domain, ..spec("a.test", "") }, Holder::User);
-    let (common_name, uri) = (Some("web".into()), Some("spiffe://corp/service/web".into()));
+    let common_name = Some("web".into());
+    let uri = Some("spiffe://corp/service/web".into());
     assert_eq!(spiffe, Terms { usage: Usage::Both, common_name, uri, ..plain });
 }
 

@@ -211,7 +211,8 @@ async fn shutdown_cancels_low_priority_tasks() {
 /// Returns the records of all audit logs, one log after another.
 fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
     audit.flush().unwrap();
-    let (filter, span) = (Filter::default(), Span { from: 0, is_backwards: false, limit: 10_000 });
+    let filter = Filter::default();
+    let span = Span { from: 0, is_backwards: false, limit: 10_000 };
     let page = |log| audit.chain(log).unwrap().page(&filter, span).unwrap().records;
     coffer_core::audit::Log::ALL.into_iter().flat_map(page).collect()
 }
@@ -219,7 +220,8 @@ fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
 #[test]
 fn successful_polls_have_their_own_audit_limit() {
     let id = ObjectId::from_entropy([1; _]);
-    let (own, poll) = (LimitKey::Identity(id), Some(Call::ConsulStatusDescribe));
+    let own = LimitKey::Identity(id);
+    let poll = Some(Call::ConsulStatusDescribe);
     assert_eq!(audit_key(own, poll, Code::Ok), LimitKey::Polls(id));
     assert_eq!(audit_key(own, poll, Code::PermissionDenied), own);
     assert_eq!(audit_key(own, Some(Call::ConfigsInspect), Code::Ok), own);

@@ -71,7 +71,8 @@ impl Waiters {
     }
 
     pub(super) fn add(context: WaitContext, reader: &Reader, topic: Topic) -> Waiter {
-        let (waiters, rights) = (Arc::clone(&context.waiters), reader.rights());
+        let waiters = Arc::clone(&context.waiters);
+        let rights = reader.rights();
         let mut channels = waiters.channels.lock();
         let channels = channels.get_or_insert_with(|| {
             let manager = Arc::clone(&reader.manager);
@@ -94,9 +95,12 @@ impl Waiters {
     /// Runs until no query is left, or this node stops being a manager.
     async fn follow(self: Arc<Self>, manager: Arc<Manager>, mut cursor: EventCursor) {
         let mut applied = manager.consensus().events().applied();
-        let (mut check_at, mut had_leader_at, mut catalog) = (Instant::now(), Instant::now(), 0);
+        let mut check_at = Instant::now();
+        let mut had_leader_at = Instant::now();
+        let mut catalog = 0;
         loop {
-            let (work, index) = (Throttle::begin(), *applied.borrow_and_update());
+            let work = Throttle::begin();
+            let index = *applied.borrow_and_update();
             let names = changed_configs(&manager, cursor);
             let newest = manager.consensus().with_state(State::catalog_index);
             self.wake(names.as_ref(), newest != catalog);

@@ -142,7 +142,8 @@ impl AssignmentStream {
         before: &Assignments,
         now: &Assignments,
     ) -> Result<(), Disconnected> {
-        let (had, needed) = (self.values(before), self.values(now));
+        let had = self.values(before);
+        let needed = self.values(now);
         self.add_values(manager, &needed - &had).await?;
         for (id, task) in now {
             let task = match self.engine {
@@ -216,7 +217,8 @@ impl AssignmentStream {
             // its desired state.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
-                let (state, at) = (TaskState::Rejected, clock::now());
+                let state = TaskState::Rejected;
+                let at = clock::now();
                 let status = TaskStatus { state, at, error, exit_code: None, container: None };
                 let report = TaskReport { task: id, status, held: None, seen: 0 };
                 manager
@@ -228,7 +230,8 @@ impl AssignmentStream {
         };
         self.filled.insert(id, filled.keys().cloned().collect());
         for ((class, id), value) in filled {
-            let (data, bytes) = (value.content.expose().to_vec(), value.content.len());
+            let data = value.content.expose().to_vec();
+            let bytes = value.content.len();
             let meta = Some(swarmkit::Meta { created_at: Some(time_of(value.created_at.nanos())) });
             let spec = Some(swarmkit::SecretSpec { data, templating: None });
             self.add(
@@ -288,7 +291,8 @@ fn value_item(class: Class, value: AssignedValue) -> Item {
 /// Decrypts a version or field for the node that needs it, and returns it with its length.
 fn open(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let opened = reader.get(key).inspect_err(|error| {
-        let (object, version) = (key.object, key.version);
+        let object = key.object;
+let version = key.version;
         tracing::error!(%object, version, %error, "cannot decrypt a secret or config for a node's task");
     });
     let found = opened.ok()??;

@@ -31,7 +31,8 @@ impl AuditRelay for Daemon {
         &self,
         request: Request<Streaming<v1::AuditPage>>,
     ) -> Result<Response<Self::ServeStream>, Status> {
-        let (questions, (worker, asked)) = (self.relay.listen(caller(&request)?), mpsc::channel(1));
+        let questions = self.relay.listen(caller(&request)?);
+        let (worker, asked) = mpsc::channel(1);
         tokio::spawn(relay(questions, worker, request.into_inner()));
         Ok(Response::new(ReceiverStream::new(asked)))
     }

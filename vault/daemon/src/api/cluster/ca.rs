@@ -104,12 +104,14 @@ async fn issue_to(
             manager.renew(node_of(&claim)?, KeyPin(*claim.key.bytes()), &asked.csr).await
         }
         ProvenIdentity::Key(claim) => {
-            let (id, key) = (node_of(&claim)?, KeyPin(*claim.key.bytes()));
+            let id = node_of(&claim)?;
+            let key = KeyPin(*claim.key.bytes());
             manager.renew_expired(id, key, &asked.csr).await
         }
         ProvenIdentity::Nothing | ProvenIdentity::Node(_) | ProvenIdentity::Peer(_) => {
             let level = Some(Level(asked.coffer_level)).filter(|level| *level >= Level::FIRST);
-            let (request, token) = (asked.csr.as_slice(), asked.token.as_str());
+            let request = asked.csr.as_slice();
+            let token = asked.token.as_str();
             manager.admit(Applicant { request, token, availability, level }).await
         }
     };

@@ -60,7 +60,8 @@ fn parse_description(
     manager_addr: &str,
 ) -> Result<WorkerDescription, Status> {
     let said = said.unwrap_or_default();
-    let (platform, engine) = (said.platform.unwrap_or_default(), said.engine.unwrap_or_default());
+    let platform = said.platform.unwrap_or_default();
+    let engine = said.engine.unwrap_or_default();
     let resources = said.resources.unwrap_or_default();
     let own = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
     let advertised = said.coffer_address.and_then(|text| text.parse().ok());
@@ -77,7 +78,8 @@ fn parse_description(
         address: advertised.into_iter().chain(origin).find_map(|one| worker_address(one, own)),
     };
     let level = Level(said.coffer_level.max(Level::FIRST.0));
-    let (hostname, engine_version) = (said.hostname, engine.engine_version);
+    let hostname = said.hostname;
+    let engine_version = engine.engine_version;
     let description = WorkerDescription { hostname, engine_version, level, machine };
     let description = description.with_labels(engine.labels);
     description.map_err(|error| Status::invalid_argument(error.to_string()))

@@ -29,14 +29,16 @@ struct Suspect {
 impl Suspects {
     /// Checks a DER certificate that a peer presented, and tracks it if it looks forged.
     pub(in crate::api) fn observe(&self, certificate: &[u8], claim: &Claim, state: &State) {
-        let (certificate, made_secs) = (Digest::of(certificate), claim.issued_secs());
+        let certificate = Digest::of(certificate);
+        let made_secs = claim.issued_secs();
         let is_ours = state.cluster().is_some_and(|own| own.id.as_str() == claim.cluster);
         if !is_ours || !state.is_forged(certificate, made_secs, &claim.node) {
             return;
         }
         let mut all = self.0.lock();
         if all.len() < SUSPECTS_MAX && all.iter().all(|one| one.certificate != certificate) {
-            let (node, since) = (claim.node.clone(), Instant::now());
+            let node = claim.node.clone();
+            let since = Instant::now();
             all.push(Suspect { certificate, made_secs, node, since });
         }
     }

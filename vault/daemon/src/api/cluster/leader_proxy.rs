@@ -111,7 +111,8 @@ pub(in crate::api) async fn route_connection(
         // An unreachable leader may have been deposed. In that case, respond from this manager.
         if let Ok(Ok(leader)) = dialing {
             leader.set_nodelay()?;
-            let (node, buffered) = (start.io.wire, [forward_header(from), buffered].concat());
+            let node = start.io.wire;
+            let buffered = [forward_header(from), buffered].concat();
             return Ok(RoutedConnection::Leader(ProxiedConnection {
                 node,
                 leader,

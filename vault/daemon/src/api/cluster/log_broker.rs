@@ -32,7 +32,8 @@ fn message(word: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
             LogQuery { tasks, range: Range { tail, since, follow } },
         ) => {
             let task_ids = tasks.iter().map(ToString::to_string).collect();
-            let (tail, since) = (tail_to(tail), (since > 0).then(|| time_of(since)));
+            let tail = tail_to(tail);
+            let since = (since > 0).then(|| time_of(since));
             swarmkit::SubscriptionMessage {
                 id: number.to_string(),
                 selector: Some(swarmkit::LogSelector { task_ids }),

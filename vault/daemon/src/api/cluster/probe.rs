@@ -26,7 +26,8 @@ impl Peers for Daemon {
     ) -> Result<Response<v1::ProbeResponse>, Status> {
         let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
-        let (manager, request) = (self.manager()?, request.into_inner());
+        let manager = self.manager()?;
+        let request = request.into_inner();
         let own = manager.membership();
         if request.cluster_id != own.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));

@@ -35,7 +35,8 @@ impl DatagramSocket {
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, ReturnPath)> {
         let mut control = nix::cmsg_space!(in6_pktinfo);
         let receive = || {
-            let (socket, mut parts) = (self.0.as_raw_fd(), [IoSliceMut::new(buffer)]);
+            let socket = self.0.as_raw_fd();
+            let mut parts = [IoSliceMut::new(buffer)];
             let message = recvmsg(socket, &mut parts, Some(&mut control), MsgFlags::empty())?;
             let local = message.cmsgs()?.next();
             Ok((message.bytes, ReturnPath { remote: message.address, local }))
@@ -45,7 +46,8 @@ impl DatagramSocket {
 
     /// Sends a response without waiting. If that fails, the client will repeat its request.
     pub(super) fn send(&self, bytes: &[u8], path: &ReturnPath) {
-        let (socket, parts) = (self.0.as_raw_fd(), [IoSlice::new(bytes)]);
+        let socket = self.0.as_raw_fd();
+        let parts = [IoSlice::new(bytes)];
         let send = |source: ControlMessage<'_>| {
             sendmsg(socket, &parts, &[source], MsgFlags::empty(), path.remote.as_ref()).ok();
         };

@@ -61,7 +61,8 @@ impl Access for Daemon {
         &self,
         request: Request<v1::LoginRequest>,
     ) -> Result<Response<v1::LoginResponse>, Status> {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
     }
 
@@ -106,8 +107,9 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
-        let (need, policy, now) =
-            (need_from(&verb, &kind, &name)?, view.state.policy(), manager.now());
+        let need = need_from(&verb, &kind, &name)?;
+        let policy = view.state.policy();
+        let now = manager.now();
         let mut rights = manager.rights(&view.state, &context);
         let own = rights.clone();
         if !subject.is_empty() {
@@ -156,9 +158,11 @@ impl Access for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         // Do not convert the cursor to lowercase, because the names of an OIDC provider's groups
         // are case-sensitive.
-        let (after, (_, limit)) =
-            (&request.get_ref().after, convert::page(request.get_ref().limit, ""));
-        let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
+        let after = &request.get_ref().after;
+        let (_, limit) = convert::page(request.get_ref().limit, "");
+        let state = &view.state;
+        let now = manager.now();
+        let mut page = convert::Page::of(limit);
         for name in state.policy().subjects_after(after) {
             let subject = subjects::subject_to(state, &rights, &name, now);
             if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
@@ -176,7 +180,8 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
-        let (binding, state) = (binding_from(binding)?, &view.state);
+        let binding = binding_from(binding)?;
+        let state = &view.state;
         let step = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
             state.judge(&rights, &Action::Access(step.clone()), manager.now()).or_status()?;
@@ -265,7 +270,8 @@ impl Access for Daemon {
     async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> Changed {
         let context = request_context(&request, &[])?;
         let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
-        let (add, remove) = (subjects::members_from(&add)?, subjects::members_from(&remove)?);
+        let add = subjects::members_from(&add)?;
+        let remove = subjects::members_from(&remove)?;
         self.change_access(context, PolicyChange::Group { name: name_from(&name)?, add, remove })
             .await
     }
@@ -280,12 +286,14 @@ impl Access for Daemon {
         &self,
         request: Request<v1::AddLoginRequest>,
     ) -> Result<Response<v1::AddLoginResponse>, Status> {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         Box::pin(trust::add_login(&manager, context, request.into_inner())).await.map(Response::new)
     }
 
     async fn set_issuer(&self, request: Request<v1::SetIssuerRequest>) -> Changed {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let issuer = trust::issuer_from(request.into_inner())?;
         let index = Box::pin(manager.set_issuer(context, issuer)).await?;
         Ok(Response::new(v1::AccessChanged { index }))
@@ -335,7 +343,8 @@ fn visible_binding(rights: &Rights, binding: &Binding) -> v1::Binding {
     if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
         return binding_to(binding);
     }
-    let (subject, names) = ("(hidden)".to_owned(), "(wider)".to_owned());
+    let subject = "(hidden)".to_owned();
+    let names = "(wider)".to_owned();
     v1::Binding { subject, role: binding.role.to_string(), names, until: 0 }
 }
 

@@ -20,7 +20,8 @@ impl AcmeKeys for Daemon {
         &self,
         request: Request<v1::CreateAcmeKeyRequest>,
     ) -> Result<Response<v1::CreateAcmeKeyResponse>, Status> {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let v1::CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs } =
             request.into_inner();
         let spec = KeySpec::parse(&profile, &service, &dns, &ip, uses).or_status()?;

@@ -52,7 +52,8 @@ pub(super) async fn parse_certificate(
         let secret = rights.find_secret(&state, Class::Secret, name);
         secret.map(|secret| secret.id).map_err(coffer_manager::CallError::from)
     };
-    let (chain, key) = (find(&secrets.chain)?, find(&secrets.key)?);
+    let chain = find(&secrets.chain)?;
+    let key = find(&secrets.key)?;
     secret_pair::current(manager, &state, [chain, key]).map_err(invalid)?;
     Ok(ApiCertificate::Secrets { chain, key })
 }

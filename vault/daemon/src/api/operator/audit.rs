@@ -36,8 +36,10 @@ impl AuditService for Daemon {
         &self,
         request: Request<v1::AuditQuery>,
     ) -> Result<Response<Self::QueryStream>, Status> {
-        let (reader, is_root) = (Reader::of(self, &request), convert::is_owner(&request));
-        let (payer, asked) = (convert::payer(&request), request.into_inner());
+        let reader = Reader::of(self, &request);
+        let is_root = convert::is_owner(&request);
+        let payer = convert::payer(&request);
+        let asked = request.into_inner();
         let is_of_own_opens = asked.logs == [OPENS] && asked.node == nodes::SELF;
         // A worker has no role bindings to check.
         let reader = if is_of_own_opens { reader.ok() } else { Some(reader?) };

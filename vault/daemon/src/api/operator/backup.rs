@@ -139,7 +139,8 @@ impl Backup for Daemon {
             return Err(RequestError::Batch { count: only.len() }.into());
         }
         let names: Result<Vec<_>, _> = only.iter().map(|name| SecretName::parse(name)).collect();
-        let (names, manager) = (names.map_err(RequestError::from)?, self.manager()?);
+        let names = names.map_err(RequestError::from)?;
+        let manager = self.manager()?;
         let restored = Box::pin(manager.restore_secrets(context, contents, &names)).await?;
         let secrets = restored
             .into_iter()
@@ -198,7 +199,8 @@ async fn read<T: Send + 'static>(
     let first = next(&mut pieces).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
     let v1::BackupPiece { identity, passphrase, advertise_addr, only, data } = first;
-    let (identity, passphrase) = (Zeroizing::new(identity), Zeroizing::new(passphrase));
+    let identity = Zeroizing::new(identity);
+    let passphrase = Zeroizing::new(passphrase);
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
         return Err(Status::invalid_argument("the key is too long"));
     }

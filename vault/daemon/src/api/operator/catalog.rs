@@ -16,7 +16,8 @@ impl v1::catalog_server::Catalog for Daemon {
         &self,
         request: Request<v1::CatalogRequest>,
     ) -> Result<Response<v1::CatalogServicesResponse>, Status> {
-        let (blocking, index_of) = (request.get_ref().blocking, index_for(Kind::Service));
+        let blocking = request.get_ref().blocking;
+        let index_of = index_for(Kind::Service);
         let (_, view, rights) =
             self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
         let services = view.state.catalog_services(&rights).into_iter();
@@ -57,7 +58,8 @@ impl v1::catalog_server::Catalog for Daemon {
         &self,
         request: Request<v1::CatalogRequest>,
     ) -> Result<Response<v1::CatalogResponse>, Status> {
-        let (blocking, index_of) = (request.get_ref().blocking, index_for(Kind::Node));
+        let blocking = request.get_ref().blocking;
+        let index_of = index_for(Kind::Node);
         let (_, view, rights) =
             self.blocking_view(&request, blocking, Topic::Catalog, index_of).await?;
         Ok(response(&view.state, view.state.catalog_nodes(&rights), Vec::new()))

@@ -46,7 +46,8 @@ impl Certificates for Daemon {
         }
         let page = log.page(end, limit).map(|(record, is_cross)| message(record, is_cross));
         let certificates = page.collect();
-        let (count, head) = (issued.count(), issued.head().0.to_vec());
+        let count = issued.count();
+        let head = issued.head().0.to_vec();
         let index = view.state.index();
         Ok(Response::new(v1::CertificateLogResponse { certificates, count, head, index }))
     }
@@ -62,7 +63,9 @@ impl Certificates for Daemon {
             Ok(first) => (first.unwrap_or(0), String::new()),
             Err(error) => (0, error.to_string()),
         };
-        let (count, head, index) = (issued.count(), issued.head().0.to_vec(), view.state.index());
+        let count = issued.count();
+        let head = issued.head().0.to_vec();
+        let index = view.state.index();
         Ok(Response::new(v1::VerifyCertificateLogResponse { first, count, head, broken, index }))
     }
 

@@ -58,7 +58,8 @@ impl v1::consul_kv_server::ConsulKv for Daemon {
                 "Value exceeds {VALUE_BYTES_MAX} byte limit"
             )));
         }
-        let (name, value) = (parse_key(&key).or_status()?, Plaintext::new(value));
+        let name = parse_key(&key).or_status()?;
+        let value = Plaintext::new(value);
         let manager = self.manager()?;
         respond(
             with_call_deadline(manager.put_consul_key(context, &name, &value, flags, cas)).await,
@@ -90,7 +91,8 @@ async fn get_one(
     request: &Request<v1::ConsulGetRequest>,
 ) -> Reply<v1::ConsulGetResponse> {
     let name = parse_key(&request.get_ref().key).or_status()?;
-    let (need, path) = (RequiredRight::new(Verb::Read, Kind::Config, name.shared()), name.folded());
+    let need = RequiredRight::new(Verb::Read, Kind::Config, name.shared());
+    let path = name.folded();
     let audited = request_context(request, &[])?.audited;
     let index_in = |state: &State, rights: &Rights| -> Result<u64, Status> {
         let config = state.configs().by_name(&path);
@@ -102,7 +104,8 @@ async fn get_one(
         rights.require(&need).or_status()?;
         Ok(config.map_or_else(|| state.key_deletion_index().max(1), |one| one.meta.version_index))
     };
-    let (blocking, topic) = (request.get_ref().blocking, Topic::Key(name.to_string()));
+    let blocking = request.get_ref().blocking;
+    let topic = Topic::Key(name.to_string());
     let (manager, view, rights) = daemon.blocking_view(request, blocking, topic, index_in).await?;
     let index = index_in(&view.state, &rights)?;
     let Some(config) = view.state.configs().by_name(&path) else {

@@ -12,7 +12,8 @@ impl ConsulStatus for Daemon {
         _request: Request<ConsulStatusRequest>,
     ) -> Result<Response<ConsulStatusResponse>, Status> {
         let manager = self.manager()?;
-        let (raft, id) = (manager.consensus().raft_status(), manager.node_id());
+        let raft = manager.consensus().raft_status();
+        let id = manager.node_id();
         let own = manager.consensus().with_state(|state| {
             state.node(id).map(|node| (node.hostname.clone(), node.addr.clone()))
         });

@@ -34,7 +34,8 @@ impl EventsService for Daemon {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
         let reader = Reader::of(self, &request)?;
-        let (events, payer) = (manager.consensus().events().clone(), payer(&request));
+        let events = manager.consensus().events().clone();
+        let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
         let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
         let rest = end.map(|end| clock::between(clock::now(), end));

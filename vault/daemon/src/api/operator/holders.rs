@@ -47,7 +47,8 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value
         let name = service.spec.name.as_str();
         let reason = state.restart_failure(name)?;
         let (name, reason) = if sees(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
-        let (holder, reason) = (format!("volume {name}"), Lag::RestartFailed(reason).to_string());
+        let holder = format!("volume {name}");
+        let reason = Lag::RestartFailed(reason).to_string();
         Some(v1::LaggingHolder { version: 0, holder, reason, has_failed: true })
     });
     value.lagging = failed.chain(lagging).take(HOLDERS_SHOWN_MAX).collect();
@@ -87,7 +88,8 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
         CanaryResult::Failed(_) => "it failed in a service that you may not read".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
-    let (state, ended_at) = (last.result.word().to_owned(), nanos(last.ended_at));
+    let state = last.result.word().to_owned();
+    let ended_at = nanos(last.ended_at);
     Some(v1::Canary { version: last.version, state, reason, ended_at })
 }
 
@@ -102,7 +104,8 @@ pub(super) fn held_versions(
             let name = state.of_class(class).get(held.object)?.name.as_str();
             rights.may(Verb::See, class, name).then_some(name)
         });
-        let (id, name) = (held.object.to_string(), name.unwrap_or_default().to_owned());
+        let id = held.object.to_string();
+        let name = name.unwrap_or_default().to_owned();
         v1::HeldVersion { id, name, version: held.version }
     };
     HeldVersion::distinct(held).map(describe).collect()

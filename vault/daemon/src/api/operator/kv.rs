@@ -66,7 +66,8 @@ impl v1::kv_server::Kv for Daemon {
         let v1::KvPutRequest { path, data, cas, merge, origin } = request.into_inner();
         let object =
             fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
-        let (name, manager) = (kv::parse_path(&path).or_status()?, self.manager()?);
+        let name = kv::parse_path(&path).or_status()?;
+        let manager = self.manager()?;
         let write = KvWrite { object, cas, is_patch: merge, imported: origin.map(imported) };
         let prepare = |state: &State, key| manager.prepare_put(state, key, &write);
         let changed = match manager.change_key(context, Verb::Write, &name, prepare).await? {
@@ -78,7 +79,8 @@ impl v1::kv_server::Kv for Daemon {
             }
         };
         // The write has succeeded, even if its version can no longer be looked up.
-        let (id, number) = (changed.objects[0], changed.numbers[0]);
+        let id = changed.objects[0];
+        let number = changed.numbers[0];
         let view = manager.consensus().read_as(Freshness::AtLeast(changed.index)).await.ok();
         let found = view.and_then(|view| {
             describe(&manager, &view.state, view.state.secrets().get(id)?, number)
@@ -91,7 +93,8 @@ impl v1::kv_server::Kv for Daemon {
     }
 
     async fn mark(&self, request: Request<v1::KvMarkRequest>) -> Reply<v1::ChangeResponse> {
-        let (context, request) = (request_context(&request, &[])?, request.into_inner());
+        let context = request_context(&request, &[])?;
+        let request = request.into_inner();
         let mark = match request.mark() {
             v1::KvMark::Delete => Mark::Delete,
             v1::KvMark::Undelete => Mark::Undelete,
@@ -116,8 +119,8 @@ impl v1::kv_server::Kv for Daemon {
         let name = kv::parse_path(&request.get_ref().path).or_status()?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let secret = find(&view.state, &rights, Verb::See, &name).or_status()?;
-        let (all, now) =
-            (view.state.version_statuses(secret), manager.now().max(view.state.clock()));
+        let all = view.state.version_statuses(secret);
+        let now = manager.now().max(view.state.clock());
         let metadata = v1::KvMetadata {
             oldest: all.first().map(|one| one.number).filter(|number| *number > 1).unwrap_or(0),
             versions: all.into_iter().map(|status| version(status, now)).collect(),
@@ -138,7 +141,8 @@ impl v1::kv_server::Kv for Daemon {
         let v1::KvConfigureRequest { path, settings, labels, merge, label_rm } =
             request.into_inner();
         let label_rm = BTreeSet::from_iter(label_rm);
-        let (name, rules) = (kv::parse_path(&path).or_status()?, rules_change(settings)?);
+        let name = kv::parse_path(&path).or_status()?;
+        let rules = rules_change(settings)?;
         let labels =
             labels.map(|one| Labels::parse(one.labels)).transpose().map_err(RequestError::from)?;
         let prepare = |state: &State, key: Key| {

@@ -88,9 +88,12 @@ struct Listing<'a> {
 impl Listing<'_> {
     async fn matching(&self, filters: &Filters) -> Result<Page<v1::Value>, Status> {
         let (after, limit) = convert::page(self.request.limit, &self.request.after);
-        let (table, mut ranges) = (self.state.of_class(self.class), filters.ranges());
+        let table = self.state.of_class(self.class);
+        let mut ranges = filters.ranges();
         ranges.retain(|prefix| !(self.request.plain_only && prefix.is_path()));
-        let (mut page, mut scan, now) = (Page::of(limit), Scan::default(), self.manager.now());
+        let mut page = Page::of(limit);
+        let mut scan = Scan::default();
+        let now = self.manager.now();
         let under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
         let mut ranges: Vec<_> = ranges.iter().map(under).collect();
         while let Some(object) = ranges.iter_mut().find_map(Iterator::next) {
@@ -106,8 +109,10 @@ impl Listing<'_> {
 
     /// Returns a page, in which an empty value holds the slot of each subfolder, and the subfolders.
     async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Value>, Vec<String>), Status> {
-        let (after, (_, limit)) = (&self.request.after, convert::page(self.request.limit, ""));
-        let (mut page, mut folders) = (Page::of(limit), Vec::new());
+        let after = &self.request.after;
+        let (_, limit) = convert::page(self.request.limit, "");
+        let mut page = Page::of(limit);
+        let mut folders = Vec::new();
         for key in self.state.entries(self.rights, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
             let object = self.state.of_class(self.class).by_name(&Folded::of(&name));
@@ -133,7 +138,8 @@ impl Listing<'_> {
         object: &Versioned,
     ) -> Result<bool, Status> {
         let mut value = convert::value(self.state, self.rights, self.class, object);
-        let (current, now) = (object.current_version(), self.manager.now());
+        let current = object.current_version();
+        let now = self.manager.now();
         value.is_unreadable = current.is_none_or(|one| !self.state.is_readable(object, one, now));
         value.current_created_at = current.map_or(0, |one| convert::nanos(one.created_at));
         value.certificate_expires_at =

@@ -96,10 +96,8 @@ async fn create_session(
     if !jwt.is_empty() {
         let wanted = request.identity.as_deref().map(name_from).transpose()?;
         let provider = request.provider.as_deref().map(issuer_name_from).transpose()?;
-        let (code, id) = (
-            code.map(|code| manager.code_digest(&code)),
-            ObjectId::from_entropy(entropy::random()),
-        );
+        let code = code.map(|code| manager.code_digest(&code));
+        let id = ObjectId::from_entropy(entropy::random());
         let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
         let entering = manager.log_in_by_jwt(
             context,
@@ -158,7 +156,8 @@ mod tests {
 
     #[test]
     fn challenge_is_bound_to_its_key_and_expires() {
-        let (key, other) = (KeyDigest::from_bytes([1; 32]), KeyDigest::from_bytes([2; 32]));
+        let key = KeyDigest::from_bytes([1; 32]);
+        let other = KeyDigest::from_bytes([2; 32]);
         let made = challenge(&key, 1_000);
         assert!(is_fresh(&made, &key, 1_120));
         assert!(!is_fresh(&made, &key, 1_121) && !is_fresh(&made, &other, 1_000));

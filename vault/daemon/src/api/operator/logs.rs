@@ -59,7 +59,8 @@ pub(in crate::api) fn from_all_nodes(
         for node in
             managers_to_query(&view.state, output.manager.node_id(), leader, service, range.follow)
         {
-            let (manager, chunks) = (Arc::clone(&output.manager), chunks.clone());
+            let manager = Arc::clone(&output.manager);
+            let chunks = chunks.clone();
             sources.spawn(stream_remote(manager, node, service, range, chunks));
         }
         drop(view);

@@ -44,7 +44,8 @@ impl v1::mounts_server::Mounts for Daemon {
                 format!("a mount's description can have at most {DESCRIPTION_BYTES_MAX} bytes");
             return Err(Status::invalid_argument(text));
         }
-        let (name, rules) = (MountName::parse(&name).or_status()?, rules_change(settings)?);
+        let name = MountName::parse(&name).or_status()?;
+        let rules = rules_change(settings)?;
         let change = MountChange { name, is_new: create, description, rules, refresh_secs };
         let action = Action::Secret(SecretAction::Kv(KvAction::ConfigureMount(change)));
         let index = self.manager()?.act_for(context, action).await?.index;

@@ -31,13 +31,15 @@ impl Policy for Daemon {
         }
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
         let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
-        let ((scope, lines), mut page) = (exported.or_status()?, convert::Page::of(usize::MAX));
+        let (scope, lines) = exported.or_status()?;
+        let mut page = convert::Page::of(usize::MAX);
         for line in lines.iter().filter(|line| **line > after) {
             if !page.push(line, line.clone()) {
                 break;
             }
         }
-        let ((lines, next), index) = (page.finish(), view.state.policy().index());
+        let (lines, next) = page.finish();
+        let index = view.state.policy().index();
         Ok(Response::new(v1::ExportPolicyResponse { scope: texts(&scope), lines, next, index }))
     }
 

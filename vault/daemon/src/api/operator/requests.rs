@@ -61,7 +61,9 @@ impl Requests for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
         let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
-        let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
+        let state = &view.state;
+        let now = manager.now();
+        let mut page = convert::Page::of(limit);
         for one in state.policy().requests_for(&rights, after, now) {
             if !page.push(one.id.as_str(), request_to(state, &rights, one, now)) {
                 break;
@@ -108,8 +110,9 @@ async fn propose(
     step: RequestChange,
 ) -> Result<v1::AccessRequest, Status> {
     let (RequestChange::Open(id, _) | RequestChange::Close(id, _)) = step;
-    let (step, rights, now) =
-        (PolicyChange::Request(step), manager.rights(state, &context), manager.now());
+    let step = PolicyChange::Request(step);
+    let rights = manager.rights(state, &context);
+    let now = manager.now();
     let action = Action::Access(step.clone());
     state.judge(&rights, &action, now).or_status()?;
     let next = state.policy().after(&step, now).or_status()?;

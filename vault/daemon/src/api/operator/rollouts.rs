@@ -71,7 +71,8 @@ fn rollout(
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, one)| one.recipients.iter().map(urgency).max());
     let share = share(groups.iter().map(|(_, group)| group.recipients.len()).collect());
     let describe = |(name, mut group): (String, RecipientGroup)| {
-        let (tally, is_seen) = (Some(tally([&group], target)), !name.is_empty());
+        let tally = Some(tally([&group], target));
+        let is_seen = !name.is_empty();
         keep_most_urgent(&mut group.recipients, share, urgency);
         let service = state.service_named(&name);
         v1::RolloutGroup {
@@ -113,7 +114,8 @@ fn tally<'a>(
         sum.missing += group.missing;
         sum.total += group.missing;
         for one in &group.recipients {
-            let (has_target, state) = (one.held.first() == Some(&target), state_of(one));
+            let has_target = one.held.first() == Some(&target);
+            let state = state_of(one);
             sum.total += 1;
             sum.reached += u64::from(has_target);
             sum.lagging += u64::from(state >= RecipientState::Delayed);

@@ -57,7 +57,8 @@ pub(super) async fn change(
     change: RotationChange,
     request: Request<v1::ScheduledSecretRequest>,
 ) -> ChangeResult {
-    let (context, reference) = (request_context(&request, &[])?, request.into_inner().reference);
+    let context = request_context(&request, &[])?;
+    let reference = request.into_inner().reference;
     Ok(change_response(daemon.manager()?.change_rotation(context, &reference, change).await?))
 }
 

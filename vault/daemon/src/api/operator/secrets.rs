@@ -303,7 +303,8 @@ pub(in crate::api) async fn rotate_secrets(
         versions.retain(|_| are_new.next() != Some(&false));
         if versions.is_empty() {
             guess.into_iter().for_each(GuessCharge::refund);
-            let (numbers, index) = (vec![0; places.len()], view.state.index());
+            let numbers = vec![0; places.len()];
+            let index = view.state.index();
             let response = v1::RotateSecretsResponse { numbers, index, ..Default::default() };
             return Ok(convert::response_for_objects(response, compared));
         }

@@ -91,7 +91,8 @@ impl Services for Daemon {
     ) -> Result<Response<InspectServiceResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
         let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
-        let (id, name) = (service.id.object(), service.spec.name.as_str());
+        let id = service.id.object();
+        let name = service.spec.name.as_str();
         let volume =
             service.spec.is_volume().then(|| holders::volume(&view.state, &rights, service));
         let service = Some(specs::service(&view.state, &rights, service));
@@ -195,7 +196,8 @@ impl Services for Daemon {
         &self,
         request: Request<KillTasksRequest>,
     ) -> Result<Response<KillTasksResponse>, Status> {
-        let (manager, context) = (self.manager()?, convert::request_context(&request, &[])?);
+        let manager = self.manager()?;
+        let context = convert::request_context(&request, &[])?;
         let (killed, engines) = manager.kill_tasks(context, &request.get_ref().reference).await?;
         let killed = u64::try_from(killed).unwrap_or(u64::MAX);
         Ok(Response::new(KillTasksResponse { killed, engines: engines.into_iter().collect() }))
@@ -206,7 +208,8 @@ impl Services for Daemon {
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        let (reader, asked) = (Reader::of(self, &request)?, request.get_ref());
+        let reader = Reader::of(self, &request)?;
+        let asked = request.get_ref();
         let service = rights.find_service(&view.state, &asked.reference).or_status()?;
         let need = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());
         let need = RequiredRight { id: Some(service.id.object()), ..need };

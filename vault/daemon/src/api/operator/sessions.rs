@@ -31,7 +31,8 @@ type SessionResponse = Result<Response<v1::BearerSession>, Status>;
 
 impl Sessions for Daemon {
     async fn login(&self, request: Request<v1::SessionLoginRequest>) -> SessionResponse {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let v1::SessionLoginRequest { identity, credential } = request.into_inner();
         let (token, key) = generate();
         let index = match credential {
@@ -44,7 +45,8 @@ impl Sessions for Daemon {
                 Box::pin(manager.log_in_by_jwt(context, jwt.trim(), None, &request, limit)).await?
             }
             Some(Credential::AccessToken(secret)) => {
-                let (secret, from) = (Zeroizing::new(secret), address_of(&context)?);
+                let secret = Zeroizing::new(secret);
+                let from = address_of(&context)?;
                 Box::pin(manager.log_in_by_role(context, key, from, &identity, secret.trim()))
                     .await?
             }
@@ -61,7 +63,8 @@ impl Sessions for Daemon {
     async fn create(&self, request: Request<v1::CreateSessionRequest>) -> SessionResponse {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
-        let (request, parent) = (request.into_inner(), own_session(&rights)?.key);
+        let request = request.into_inner();
+        let parent = own_session(&rights)?.key;
         rights.require_same_policies(&request.policies).or_status()?;
         if !request.display_name.is_empty() {
             context.note(&format!("name={}", quoted(&request.display_name)));
@@ -131,7 +134,8 @@ fn own_session(rights: &Rights) -> Result<&Session, Status> {
 
 /// Describes a session after the log entry that created or renewed it has been applied.
 async fn respond(manager: &Manager, index: u64, key: KeyDigest, token: &str) -> SessionResponse {
-    let (view, now) = (manager.read_as(Freshness::AtLeast(index)).await?, manager.now());
+    let view = manager.read_as(Freshness::AtLeast(index)).await?;
+    let now = manager.now();
     let session = describe(&view.state.policy().rights_of_key(&key, now), now)?;
     Ok(Response::new(v1::BearerSession { token: token.to_owned(), ..session }))
 }

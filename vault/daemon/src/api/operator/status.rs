@@ -71,7 +71,8 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     let manager = &*reader.manager;
     let ClusterHealth { view, standing, managers, mut facts } =
         ClusterHealth::collect(manager).await;
-    let (state, rights) = (&view.state, reader.rights_in(&view.state));
+    let state = &view.state;
+    let rights = reader.rights_in(&view.state);
     rights.hide_from(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
     if !rights.may(Verb::See, Kind::Secret, "*") {

@@ -88,7 +88,8 @@ pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
 
 /// Parses a permission to check. An empty name means all names.
 pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<RequiredRight, Status> {
-    let (verb, kind) = (Verb::parse(verb).map_err(invalid)?, Kind::parse(kind).map_err(invalid)?);
+    let verb = Verb::parse(verb).map_err(invalid)?;
+    let kind = Kind::parse(kind).map_err(invalid)?;
     if Role::with(verb, kind).next().is_none() {
         let verbs = Verb::ALL.iter().filter(|verb| Role::Admin.has(**verb, kind));
         let verbs = verbs.map(|verb| verb.as_str()).collect::<Vec<_>>().join(", ");

@@ -290,7 +290,8 @@ impl Swarm for Daemon {
         &self,
         request: Request<ApiPortRequest>,
     ) -> Result<Response<ApiPortResponse>, Status> {
-        let (manager, context) = (self.manager()?, convert::request_context(&request, &[])?);
+        let manager = self.manager()?;
+        let context = convert::request_context(&request, &[])?;
         Ok(Response::new(Box::pin(api_port::describe(&manager, &context)).await?))
     }
 
@@ -364,7 +365,8 @@ impl Swarm for Daemon {
         let manager = self.manager()?;
         manager.rotate_keys(convert::request_context(&request, &[])?).await?;
         let view = manager.read().await?;
-        let (status, index) = (Some(key_status(&manager, &view)), view.state.index());
+        let status = Some(key_status(&manager, &view));
+        let index = view.state.index();
         Ok(Response::new(RotateKeysResponse { status, index }))
     }
 
@@ -373,7 +375,8 @@ impl Swarm for Daemon {
         _request: Request<KeyStatusRequest>,
     ) -> Result<Response<KeyStatusResponse>, Status> {
         let (manager, view) = self.view().await?;
-        let (status, index) = (Some(key_status(&manager, &view)), view.state.index());
+        let status = Some(key_status(&manager, &view));
+        let index = view.state.index();
         Ok(Response::new(KeyStatusResponse { status, index }))
     }
 
@@ -422,7 +425,8 @@ fn parse_settings(
         keep_deleted_secs,
         api,
     } = settings.unwrap_or_default();
-    let (labels, api) = (labels.map(|labels| labels.labels), api.unwrap_or_default());
+    let labels = labels.map(|labels| labels.labels);
+    let api = api.unwrap_or_default();
     let change = SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
         .and_then(|change| change.keeping_deleted(keep_deleted_secs))
         .map_err(|error| Status::invalid_argument(error.to_string()))?;

@@ -23,7 +23,8 @@ impl Tokens for Daemon {
             v1::NodeRole::Worker => Role::Worker,
             v1::NodeRole::Manager => Role::Manager,
         };
-        let (ttl_secs, uses_max) = (wire.ttl_secs, wire.uses);
+        let ttl_secs = wire.ttl_secs;
+        let uses_max = wire.uses;
         let wanted = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
         let manager = self.manager()?;
         let created = manager.create_token(asked, wanted).await;

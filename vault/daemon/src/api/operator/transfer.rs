@@ -56,7 +56,8 @@ pub(super) async fn apply(
     how: Transfer,
     request: Request<v1::TransferRequest>,
 ) -> Result<Response<v1::ChangeResponse>, Status> {
-    let (context, manager) = (request_context(&request, &[])?, daemon.manager()?);
+    let context = request_context(&request, &[])?;
+    let manager = daemon.manager()?;
     let v1::TransferRequest { source, target } = request.into_inner();
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
     let changed = match how {

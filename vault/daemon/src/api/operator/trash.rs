@@ -18,7 +18,9 @@ pub(super) async fn list(
     request: Request<v1::ListSecretsRequest>,
 ) -> Result<Response<v1::ListDeletedResponse>, Status> {
     let (manager, view, rights) = daemon.view_for(&request).await?;
-    let (state, request, now) = (&view.state, request.into_inner(), manager.now());
+    let state = &view.state;
+    let request = request.into_inner();
+    let now = manager.now();
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
     let after = parse_cursor(&request.after);
@@ -59,7 +61,8 @@ pub(super) async fn undelete(
     daemon: &Daemon,
     request: Request<v1::UndeleteSecretsRequest>,
 ) -> Result<Response<v1::ChangeResponse>, Status> {
-    let (context, references) = (request_context(&request, &[])?, request.into_inner().references);
+    let context = request_context(&request, &[])?;
+    let references = request.into_inner().references;
     if !(1..=TRASH_BATCH_MAX).contains(&references.len()) {
         return Err(Status::invalid_argument(format!("expected 1 to {TRASH_BATCH_MAX} secrets")));
     }
@@ -71,7 +74,8 @@ pub(super) async fn purge(
     daemon: &Daemon,
     request: Request<v1::RemoveSecretRequest>,
 ) -> Result<Response<v1::PurgeSecretResponse>, Status> {
-    let (context, reference) = (request_context(&request, &[])?, request.into_inner().reference);
+    let context = request_context(&request, &[])?;
+    let reference = request.into_inner().reference;
     let (changed, left) = daemon.manager()?.purge_secret(context, &reference).await?;
     Ok(Response::new(v1::PurgeSecretResponse { index: changed.index, has_deleted: left > 0 }))
 }

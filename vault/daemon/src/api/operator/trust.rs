@@ -60,9 +60,11 @@ fn ca_from(pem: &str) -> Result<String, Status> {
 fn issuer_to(issuer: &Issuer) -> v1::Issuer {
     let OidcClient { id: client_id, scopes, groups_claim } =
         issuer.client.clone().unwrap_or_default();
-    let (name, kind, url) =
-        (issuer.name.to_string(), issuer.kind.to_string(), issuer.url.to_string());
-    let (ca, is_private) = (issuer.ca.clone(), issuer.is_private);
+    let name = issuer.name.to_string();
+    let kind = issuer.kind.to_string();
+    let url = issuer.url.to_string();
+    let ca = issuer.ca.clone();
+    let is_private = issuer.is_private;
     let audiences = issuer.audiences.clone();
     v1::Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences }
 }
@@ -107,7 +109,8 @@ fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, T
     let secret = generate_token();
     let from: Result<_, _> = wanted.from.iter().map(|network| Network::parse(network)).collect();
     let until = if wanted.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(wanted.until) };
-    let (digest, from) = (TokenDigest(secret.digest()), from.map_err(invalid)?);
+    let digest = TokenDigest(secret.digest());
+    let from = from.map_err(invalid)?;
     Ok((secret, Token { digest, until, from, used_at: None }))
 }
 

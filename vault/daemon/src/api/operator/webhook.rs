@@ -20,9 +20,11 @@ impl v1::webhook_server::Webhook for Daemon {
         &self,
         request: Request<v1::SetWebhookRequest>,
     ) -> Result<Response<v1::SetWebhookResponse>, Status> {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let v1::SetWebhookRequest { url, key, ca } = request.into_inner();
-        let (url, is_generated) = (Zeroizing::new(url), key.is_none());
+        let url = Zeroizing::new(url);
+        let is_generated = key.is_none();
         let generate = || encode_key(&*Zeroizing::<[u8; 32]>::new(entropy::random()));
         let key = key.map_or_else(generate, Zeroizing::new);
         let endpoint = Endpoint::parse(&url, &key, &ca)
@@ -73,7 +75,8 @@ impl v1::webhook_server::Webhook for Daemon {
         &self,
         request: Request<v1::WebhookRequest>,
     ) -> Result<Response<v1::WebhookResponse>, Status> {
-        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let context = request_context(&request, &[])?;
+        let manager = self.manager()?;
         let action = Action::Cluster(ClusterAction::Webhook(WebhookChange::Remove));
         manager.act_for(context, action).await?;
         Ok(Response::new(v1::WebhookResponse {}))

@@ -59,7 +59,8 @@ impl Certs for Daemon {
                 && is(&asked.service, request.variables.service.as_deref().unwrap_or_default())
         };
         let after = given(&asked.after).map(parse_position).transpose()?;
-        let (mut page, mut names) = (v1::ListCertsResponse::default(), 0);
+        let mut page = v1::ListCertsResponse::default();
+        let mut names = 0;
         for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
             let status = is_wanted(record).then(|| view.state.certificate_status(record, now_secs));
             if let Some(status) = status.filter(|status| asked.all || status.is_in_use()) {
@@ -165,7 +166,8 @@ impl CertProfiles for Daemon {
             trust_domain: asked.trust_domain,
             per_hour: Some(asked.per_hour).filter(|count| *count > 0),
         };
-        let (profile, expected) = (Profile::parse(spec).or_status()?, request.get_ref().expected);
+        let profile = Profile::parse(spec).or_status()?;
+        let expected = request.get_ref().expected;
         self.change_certs(&request, CertAction::PutProfile(Box::new(profile), expected)).await
     }
 

@@ -56,7 +56,8 @@ impl RemoteCaller {
         match client.verify() {
             Ok(()) => {
                 let holder = &client.certificate.holder;
-                let (name, serial) = (holder.name(), holder.serial_text());
+                let name = holder.name();
+                let serial = holder.serial_text();
                 tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
@@ -106,7 +107,8 @@ impl RemoteCaller {
             Self::Client(client) => {
                 let reason = chain(&client.refused().await);
                 let holder = &client.certificate.holder;
-                let (name, serial) = (holder.name(), holder.serial_text());
+                let name = holder.name();
+                let serial = holder.serial_text();
                 tracing::info!(name, serial, reason, "a Docker API connection was closed");
             }
             Self::Session(key, _) => {

@@ -56,10 +56,12 @@ impl Certificates {
     fn own(&self) -> Option<Arc<CertifiedKey>> {
         let manager = self.daemon.manager().ok()?;
         let view = manager.consensus().view();
-        let (cluster, node) = (view.state.cluster()?, view.state.node(manager.node_id())?);
+        let cluster = view.state.cluster()?;
+        let node = view.state.node(manager.node_id())?;
         let root = &cluster.api_root.as_ref()?.certificate;
         let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
-        let (now_secs, mut own) = (manager.wall_time().secs(), self.own.lock());
+        let now_secs = manager.wall_time().secs();
+        let mut own = self.own.lock();
         let is_good = |one: &Issued| {
             let is_young =
                 now_secs.checked_sub(one.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);

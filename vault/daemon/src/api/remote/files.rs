@@ -76,7 +76,8 @@ impl TlsFiles {
     }
 
     fn read_ca(&self, now_secs: u64) -> Result<Ca, RemoteError> {
-        let (mut roots, mut expiry_secs) = (RootCertStore::empty(), u64::MAX);
+        let mut roots = RootCertStore::empty();
+        let mut expiry_secs = u64::MAX;
         for root in certificates(&self.ca)? {
             // rustls does not check a root's validity period.
             let root_expiry_secs =

@@ -119,7 +119,8 @@ impl Listener {
 impl NodeSettings {
     fn of(manager: &Manager) -> Option<Self> {
         manager.consensus().with_state(|state| {
-            let (cluster, node) = (state.cluster()?, state.node(manager.node_id())?);
+            let cluster = state.cluster()?;
+            let node = state.node(manager.node_id())?;
             Some(Self {
                 api: cluster.settings.api.clone(),
                 node_addr: node.addr.clone(),

@@ -63,7 +63,8 @@ impl Manager {
         patch: &Plaintext,
     ) -> Result<Plaintext, AccessError> {
         let Some(current) = object.current_version() else {
-            let (name, version) = (object.name.clone(), VersionRef::Label(VersionLabel::current()));
+            let name = object.name.clone();
+            let version = VersionRef::Label(VersionLabel::current());
             let refusal = Refusal::NoVersion { kind: class.into(), name, version };
             return Err(CallError::from(refusal).into());
         };

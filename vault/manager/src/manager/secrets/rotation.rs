@@ -45,7 +45,8 @@ impl Manager {
             expected: Some(secret.meta.version_index),
             expires: None,
         };
-        let (context, readers) = (RequestContext::default(), Readers::First(0));
+        let context = RequestContext::default();
+        let readers = Readers::First(0);
         let mut sealed = self.seal_next(state, &context, Class::Secret, &[next], readers, None)?;
         Ok(sealed.pop().expect("one value becomes one version"))
     }

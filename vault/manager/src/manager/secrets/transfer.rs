@@ -71,7 +71,9 @@ impl Manager {
         let drafts = drafts_from(&backup, names)?;
         drop(backup);
         let state = self.read().await?.state;
-        let (mut missing, mut existing, mut versions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut existing = Vec::new();
+        let mut versions = Vec::new();
         for draft in drafts {
             let Some(secret) = state.secrets().by_name(&draft.name.folded()) else {
                 missing.push(draft);
@@ -116,8 +118,10 @@ impl Manager {
 
 /// Decrypts the current version of each of these secrets in a backup.
 fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>, AccessError> {
-    let (state, cluster) = (&backup.view.state, backup.header.cluster);
-    let (mut drafts, mut bytes) = (Vec::new(), 0);
+    let state = &backup.view.state;
+    let cluster = backup.header.cluster;
+    let mut drafts = Vec::new();
+    let mut bytes = 0;
     for name in names {
         let secret = state.secrets().by_name(&name.folded()).ok_or_else(|| {
             invalid(format!("the backup has no secret named '{name}'; nothing was restored"))

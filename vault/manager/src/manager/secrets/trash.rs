@@ -13,7 +13,8 @@ impl Manager {
         references: &[String],
     ) -> Result<Changed, CallError> {
         let state = self.read().await?.state;
-        let (rights, mut ids) = (self.rights(&state, &context), Vec::new());
+        let rights = self.rights(&state, &context);
+        let mut ids = Vec::new();
         for reference in references {
             ids.extend(rights.find_deleted(&state, reference, 1)?);
         }
@@ -32,7 +33,8 @@ impl Manager {
         let state = self.read().await?.state;
         let rights = self.rights(&state, &context);
         let deleted = rights.find_deleted(&state, reference, usize::MAX).unwrap_or_default();
-        let (live, seen) = (rights.find_to_purge(&state, reference)?, state.index());
+        let live = rights.find_to_purge(&state, reference)?;
+        let seen = state.index();
         drop(state);
         if let Some(id) = live {
             let changed = self.act_for(context, Action::Secret(SecretAction::Purge(id))).await?;

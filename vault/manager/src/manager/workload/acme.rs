@@ -96,7 +96,8 @@ impl Manager {
         jws: &Jws,
         is_first: bool,
     ) -> Result<AcmeReply, CertError> {
-        let (state, now) = (self.read().await?.state, self.wall_time());
+        let state = self.read().await?.state;
+        let now = self.wall_time();
         let sender = state.authenticate_acme(jws, url, now)?;
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
         if sender.account.is_some() && is_first {

@@ -202,7 +202,8 @@ impl Manager {
     }
 
     fn ca_plan(&self) -> CaPlan<'_> {
-        let (now_secs, serial) = (self.wall_time().secs(), Serial::from_random(entropy::random()));
+        let now_secs = self.wall_time().secs();
+        let serial = Serial::from_random(entropy::random());
         CaPlan { cluster: self.membership.cluster.as_str(), now_secs, serial }
     }
 

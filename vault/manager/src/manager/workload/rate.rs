@@ -36,7 +36,9 @@ impl SigningRates {
             Holder::Acme { account, .. } => Some(account),
             Holder::User => None,
         };
-        let (profile, holder, now_ns) = (&request.profile, request.holder_name(), now.nanos());
+        let profile = &request.profile;
+        let holder = request.holder_name();
+        let now_ns = now.nanos();
         let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();
         if full_at_ns.len() >= *prune_at {
             full_at_ns.retain(|_, at_ns| *at_ns > now_ns);

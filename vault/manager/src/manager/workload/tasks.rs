@@ -91,7 +91,8 @@ impl Manager {
         let plan = |state: &State, asked: &_| {
             state.plan_task_certificate(node, asked, self.wall_time().secs())
         };
-        let (mut state, mut leaf) = (self.workload_view().await?.state, None);
+        let mut state = self.workload_view().await?.state;
+        let mut leaf = None;
         match plan(&state, &asked)? {
             TaskCertificatePlan::Sign(request) => {
                 let _turn = self.team_turn(&request).await;

@@ -140,7 +140,9 @@ pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
     }
     let view = parts.finish()?;
     let cluster = view.state.cluster().ok_or(OpenError::Header)?;
-    let (node, recovery_epoch, taken_at) = (header.node, header.recovery_epoch, header.taken_at);
+    let node = header.node;
+    let recovery_epoch = header.recovery_epoch;
+    let taken_at = header.taken_at;
     let found = Header { node, recovery_epoch, taken_at, ..header_of(cluster, &view.state) };
     if found != header {
         return Err(OpenError::Header);
@@ -165,7 +167,8 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
     for class in [Class::Secret, Class::Config] {
         for object in state.with_deleted(class) {
             for version in &object.versions {
-                let (kind, number) = (seal::Kind::of_values(class), version.number);
+                let kind = seal::Kind::of_values(class);
+                let number = version.number;
                 let context =
                     SealContext { cluster: cluster.id, kind, object: object.id, version: number };
                 open(&context, &version.sealed)?;

@@ -115,7 +115,8 @@ fn corrupted_plaintext_is_rejected() {
 // Covers case 70 in docs/attacks.md.
 #[test]
 fn reordered_or_missing_records_are_rejected() {
-    let (one, two) = (plain(&[b"one".to_vec(), b"two".to_vec()]), plain(&[b"one".to_vec()]));
+    let one = plain(&[b"one".to_vec(), b"two".to_vec()]);
+    let two = plain(&[b"one".to_vec()]);
     let swapped = plain(&[b"two".to_vec(), b"one".to_vec()]);
     let end = one.len() - 53;
     let with_end_of = |body: &[u8], other: &[u8]| [body, &other[other.len() - 53..]].concat();

@@ -25,7 +25,8 @@ pub(super) fn change_to(change: SessionChange) -> Step {
 }
 
 pub(super) fn child_from(child: &stored::CreateSession) -> Result<SessionChange, CodecError> {
-    let (key, parent) = (key_from(&child.key)?, key_from(&child.parent)?);
+    let key = key_from(&child.key)?;
+    let parent = key_from(&child.parent)?;
     Ok(SessionChange::CreateChild { key, parent, terms: terms_from(child.terms)? })
 }
 

@@ -16,8 +16,9 @@ use super::*;
 fn steps() -> Vec<(&'static str, Action)> {
     let [alice, team, group] =
         ["alice", "team", "local:coffer"].map(|name| SubjectName::parse(name).unwrap());
-    let (id, session, code) =
-        (ObjectId::from_entropy([7; 17]), SessionKey::from_bytes([1; 32]), CodeDigest([2; 32]));
+    let id = ObjectId::from_entropy([7; 17]);
+    let session = SessionKey::from_bytes([1; 32]);
+    let code = CodeDigest([2; 32]);
     let bound = |subject: &SubjectName, until| Binding {
         subject: subject.clone(),
         role: Role::Developer,
@@ -115,7 +116,9 @@ fn policy_is_restored_from_snapshot() {
 fn access_requests_and_batches_round_trip() {
     let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
     let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
-    let (role, names, reason) = (Role::Reader, Names::all(), Note::new("why"));
+    let role = Role::Reader;
+    let names = Names::all();
+    let reason = Note::new("why");
     let wanted = RequestedGrant { subject: alice.clone(), role, names, duration_secs: 60, reason };
     let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
     let batch = Batch {
@@ -134,10 +137,12 @@ fn access_requests_and_batches_round_trip() {
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
     }
-    let (mut policy, until) = (Policy::empty(), Timestamp::from_nanos(9));
+    let mut policy = Policy::empty();
+    let until = Timestamp::from_nanos(9);
     policy.put_request(AccessRequest { id, requester, wanted, until, decision: Some(decision) });
     policy.set_index(7);
-    let (mut restoring, mut bytes) = (StateBuilder::default(), Vec::new());
+    let mut restoring = StateBuilder::default();
+    let mut bytes = Vec::new();
     for record in super::super::access::records_of(&policy) {
         bytes.extend(stored::SnapshotRecord { record: Some(record.clone()) }.encode_to_vec());
         restore(record, &mut restoring).unwrap();

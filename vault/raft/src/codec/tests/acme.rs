@@ -89,7 +89,8 @@ fn acme_state_is_restored_with_its_quotas() {
         deactivated: [0].into(),
         chain: Some("pem".into()),
     });
-    let (state, mut bytes) = (original.finish(), Vec::new());
+    let state = original.finish();
+    let mut bytes = Vec::new();
     for record in records_of(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
         restore(record_of(&record).unwrap(), &mut restoring).unwrap();

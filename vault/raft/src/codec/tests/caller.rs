@@ -14,8 +14,8 @@ fn caller_kind_round_trips_or_decodes_as_none() {
         .chain([(Some(Caller::Manager), None)])
     {
         let actor = Actor { uid: 1000, pid: 77, call: 20, caller, ..Actor::CLUSTER };
-        let (at, action) =
-            (Timestamp::from_nanos(1), Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
+        let at = Timestamp::from_nanos(1);
+        let action = Action::Keys(KeysAction::UseEpoch(Epoch(2).into()));
         let command = Command { at, era: 0, request: None, actor: Some(actor), action };
         let stored = command::to_stored(&command);
         let read = command::from_stored(stored, Level::known()).unwrap();

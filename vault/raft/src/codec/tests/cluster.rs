@@ -10,7 +10,8 @@ use coffer_core::webhook::{self as hook, WebhookChange};
 use super::*;
 
 pub(super) fn settings() -> SettingsChange {
-    let (task_history, cert_expiry_secs) = (Some(0), Some(7_200));
+    let task_history = Some(0);
+    let cert_expiry_secs = Some(7_200);
     SettingsChange {
         task_history,
         keep_deleted_secs: None,
@@ -59,8 +60,12 @@ fn backup_schedule_round_trips() {
 #[test]
 fn webhook_and_its_changes_round_trip() {
     let warning = hook::ReportedWarning { text: "text".into(), digest: "digest".into() };
-    let (version, delivered, dropped, failure) = (7, 2, 1, Some("down".to_owned()));
-    let (finished, reported) = (["msg_1".into()].into(), [("id".into(), warning)].into());
+    let version = 7;
+    let delivered = 2;
+    let dropped = 1;
+    let failure = Some("down".to_owned());
+    let finished = ["msg_1".into()].into();
+    let reported = [("id".into(), warning)].into();
     let progress = hook::Progress { version, finished, reported, delivered, dropped, failure };
     let hook::Progress { reported, failure, .. } = progress.clone();
     let message = hook::Message::from_body("{}");
@@ -133,7 +138,8 @@ fn pending_actions_and_active_key_are_restored() {
 
 #[test]
 fn peer_key_and_demotion_changes_round_trip() {
-    let (old, new) = (KeyPin([1; 32]), KeyPin([2; 32]));
+    let old = KeyPin([1; 32]);
+    let new = KeyPin([2; 32]);
     let changes = [
         SeatChange::Admit { replaces: None, key: old },
         SeatChange::Admit { replaces: Some(old), key: new },

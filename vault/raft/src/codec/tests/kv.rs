@@ -12,7 +12,8 @@ use coffer_core::secret::{Meta, Versioned};
 use super::*;
 
 fn key() -> Key {
-    let (name, id) = (SecretName::parse("s/db").unwrap(), ObjectId::from_entropy([1; 17]));
+    let name = SecretName::parse("s/db").unwrap();
+    let id = ObjectId::from_entropy([1; 17]);
     Key { name, id, seen: Some(4) }
 }
 
@@ -20,7 +21,8 @@ fn key() -> Key {
 fn key_value_commands_round_trip() {
     let limit = Some(VersionLimit::default());
     let rules = RulesChange { limit, cas_required: Some(false), delete_after_secs: Some(9) };
-    let (name, description) = (MountName::parse("s").unwrap(), Some("shop".to_owned()));
+    let name = MountName::parse("s").unwrap();
+    let description = Some("shop".to_owned());
     let form = Form::parse_stored(Some(&[1; 8])).unwrap();
     let marks = [Mark::Delete, Mark::Undelete, Mark::Destroy]
         .map(|mark| KvAction::Mark(key(), mark, vec![1, 2]));
@@ -61,8 +63,8 @@ fn key_value_commands_round_trip() {
 #[test]
 fn mounts_and_deleted_versions_are_restored() {
     let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
-    let (rules, at) =
-        (WriteRules { cas_required: true, delete_after_secs: 9 }, Timestamp::from_nanos(7));
+    let rules = WriteRules { cas_required: true, delete_after_secs: 9 };
+    let at = Timestamp::from_nanos(7);
     let mount = Mount {
         description: "shop".into(),
         limit: VersionLimit::parse(2).unwrap(),
@@ -83,7 +85,8 @@ fn mounts_and_deleted_versions_are_restored() {
         destroyed: [(1, at)].into(),
     });
     original.versioned(Class::Secret, secret);
-    let (state, mut bytes) = (original.finish(), Vec::new());
+    let state = original.finish();
+    let mut bytes = Vec::new();
     for record in records_of(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
         restore(record_of(&record).unwrap(), &mut restoring).unwrap();
@@ -97,7 +100,9 @@ fn mounts_and_deleted_versions_are_restored() {
 
 #[test]
 fn consul_key_commands_round_trip() {
-    let (name, id, cas) = (parse_key("a/").unwrap(), key().id, Some(0));
+    let name = parse_key("a/").unwrap();
+    let id = key().id;
+    let cas = Some(0);
     let delete = KeyAction::Delete(name.clone(), cas);
     let put = KeyPut { name, id, number: 3, sealed: sealed(1), flags: 7, cas, same_as: Some(2) };
     let all = KeyAction::DeleteTree(KeyPrefix::parse("").unwrap());
@@ -110,7 +115,8 @@ fn consul_key_commands_round_trip() {
 #[test]
 fn consul_keys_and_their_indexes_are_restored() {
     let (mut original, mut restoring) = <(StateBuilder, StateBuilder)>::default();
-    let (at, name) = (Timestamp::from_nanos(7), parse_key("a/").unwrap());
+    let at = Timestamp::from_nanos(7);
+    let name = parse_key("a/").unwrap();
     let meta = Meta { version_index: 4, created_at: at, updated_at: at };
     let mut config = Versioned::first(key().id, meta, name, sealed(1), Form::default());
     let key = KeyAttributes { created_index: 2, flags: u64::MAX };

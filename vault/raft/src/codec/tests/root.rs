@@ -59,7 +59,9 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
 
 #[test]
 fn cluster_round_trips_during_root_rotation() {
-    let (id, from, to) = (7, Generation(3), Generation(4));
+    let id = 7;
+    let from = Generation(3);
+    let to = Generation(4);
     let rotation = Rotation {
         id,
         from,
@@ -69,7 +71,8 @@ fn cluster_round_trips_during_root_rotation() {
         since_secs: 9,
     };
     let Begin { certificate, key, link, back_link, external: none, .. } = begin();
-    let (options, generation) = (OPTIONS, to);
+    let options = OPTIONS;
+    let generation = to;
     let change =
         Change { rotation, options, generation, certificate, key, link, back_link, external: none };
     let roots = Roots {
@@ -98,8 +101,11 @@ fn cluster_round_trips_during_root_rotation() {
 
 #[test]
 fn node_trust_round_trips() {
-    let (issuer, ack) = (Generation(2), Some(ACK));
-    let (asked_secs, heard_secs, rejoin_deadline_secs) = (Some(5), 6, 7);
+    let issuer = Generation(2);
+    let ack = Some(ACK);
+    let asked_secs = Some(5);
+    let heard_secs = 6;
+    let rejoin_deadline_secs = 7;
     let trust = NodeTrust { issuer, asked_secs, ack, heard_secs, rejoin_deadline_secs };
     let node = Node { trust, ..whole_node() };
     assert_eq!(node::node_from(node::node_to(&node)).unwrap(), node);

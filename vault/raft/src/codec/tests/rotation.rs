@@ -11,7 +11,8 @@ use super::*;
 use crate::codec::rotation::{rotation_from, rotation_to};
 
 fn schedule() -> Schedule {
-    let (job, users) = (ServiceName::parse("job").ok(), Users::parse("a,b").ok());
+    let job = ServiceName::parse("job").ok();
+    let users = Users::parse("a,b").ok();
     Schedule { job, users, canary: 2, ..Schedule::every(60) }
 }
 
@@ -34,7 +35,8 @@ fn rotation_actions_round_trip() {
 
 #[test]
 fn every_step_of_a_round_is_restored() {
-    let (version, at) = (3, Timestamp::from_nanos(7));
+    let version = 3;
+    let at = Timestamp::from_nanos(7);
     let steps = [
         RoundStep::Idle,
         RoundStep::Waiting,

@@ -164,7 +164,8 @@ fn networked_spec() -> ServiceSpec {
 }
 
 pub(super) fn actions() -> Vec<(&'static str, Action)> {
-    let (id, service) = (TaskId::from_entropy([6; 17]), ServiceId::from_entropy([5; 17]));
+    let id = TaskId::from_entropy([6; 17]);
+    let service = ServiceId::from_entropy([5; 17]);
     let node = NodeId::from_entropy([2; 17]);
     let new = NewTask { id, service, slot: 1, node, attempt: 2, beside: vec![id] };
     let spec = Box::new(ServiceSpec { mode: Mode::Global, replicas: 0, ..spec() });
@@ -324,7 +325,8 @@ fn task_seen_index_is_restored() {
 
 #[test]
 fn canary_author_is_restored() {
-    let (id, subject) = (ObjectId::from_entropy([7; 17]).to_string(), "alice".to_owned());
+    let id = ObjectId::from_entropy([7; 17]).to_string();
+    let subject = "alice".to_owned();
     let record =
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
     let mut restoring = StateBuilder::default();

@@ -16,8 +16,10 @@ fn bound_to() -> NodeId {
 }
 
 pub(super) fn new_token() -> NewToken {
-    let (id, digest) = (token_id(), TokenDigest([3; 32]));
-    let (ttl_secs, uses_max) = (Some(3_600), Some(2));
+    let id = token_id();
+    let digest = TokenDigest([3; 32]);
+    let ttl_secs = Some(3_600);
+    let uses_max = Some(2);
     let returning = None;
     NewToken { id, role: Role::Manager, digest, ttl_secs, uses_max, returning }
 }

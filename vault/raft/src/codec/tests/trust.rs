@@ -38,16 +38,19 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
         "corp sub=s",
     ]
     .map(|text| JwtLogin::parse(&format!("jwt {text}")).unwrap());
-    let (id, key) = (ObjectId::from_entropy([7; 17]), |n| SessionKey::from_bytes([n; 32]));
+    let id = ObjectId::from_entropy([7; 17]);
+    let key = |n| SessionKey::from_bytes([n; 32]);
     let change = |login: &JwtLogin, n| {
-        let (digest, until) = (access::TokenDigest([n; 32]), Timestamp::from_nanos(99));
+        let digest = access::TokenDigest([n; 32]);
+        let until = Timestamp::from_nanos(99);
         let token = access::Token {
             digest,
             until,
             from: vec![Network::parse("10.0.0.0/8").unwrap()],
             used_at: None,
         };
-        let (add_login, add_token) = (Some(Login::Jwt(login.clone())), Some(token));
+        let add_login = Some(Login::Jwt(login.clone()));
+        let add_token = Some(token);
         PolicyChange::Identity(Box::new(IdentityChange {
             add_login,
             add_token,
@@ -61,8 +64,11 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
         code: None,
         newcomer: None,
     };
-    let (groups, code, newcomer) = (vec![ops.clone()], Some(CodeDigest([2; 32])), Some((new, id)));
-    let (token, from) = (access::TokenDigest([2; 32]), [10, 0, 0, 1].into());
+    let groups = vec![ops.clone()];
+    let code = Some(CodeDigest([2; 32]));
+    let newcomer = Some((new, id));
+    let token = access::TokenDigest([2; 32]);
+    let from = [10, 0, 0, 1].into();
     let removal =
         IdentityChange { remove_token: Some(token), ..IdentityChange::of(ci.clone(), id) };
     [
@@ -115,7 +121,8 @@ fn session_steps(parent: SessionKey, key: SessionKey) -> [(&'static str, PolicyC
 
 #[test]
 fn trust_commands_round_trip_and_match_golden_bytes() {
-    let (mut policy, at) = (Policy::empty(), Timestamp::from_nanos(9));
+    let mut policy = Policy::empty();
+    let at = Timestamp::from_nanos(9);
     for (count, (name, step)) in (1..).zip(steps()) {
         policy = policy.after(&step, at).unwrap();
         let command =
@@ -123,8 +130,8 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
-        let (records, mut restoring) =
-            (|| super::super::access::records_of(&policy), StateBuilder::default());
+        let records = || super::super::access::records_of(&policy);
+        let mut restoring = StateBuilder::default();
         records().for_each(|record| restore(record, &mut restoring).unwrap());
         assert_eq!(*restoring.policy(), policy, "{name}");
         if count == SNAPSHOT_STEPS {

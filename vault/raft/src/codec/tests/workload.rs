@@ -19,7 +19,8 @@ fn serial(n: u8) -> Serial {
 }
 
 fn record(n: u8, holder: Holder) -> Record {
-    let (service, hostname) = (Some("web".into()), Some("host".into()));
+    let service = Some("web".into());
+    let hostname = Some("host".into());
     Record {
         serial: serial(n),
         issuer: id(2),
@@ -66,7 +67,9 @@ fn profile() -> Profile {
 }
 
 fn ca(n: u8) -> Ca {
-    let (certificate, cross, subject) = ("pem".into(), "cross".into(), "CN=ca".into());
+    let certificate = "pem".into();
+    let cross = "cross".into();
+    let subject = "CN=ca".into();
     Ca { id: id(n), root: id(1), certificate, cross, subject, start_secs: 8, expiry_secs: 9 }
 }
 
@@ -75,14 +78,17 @@ fn shared() -> SharedCertificate {
 }
 
 fn report() -> TaskCertificateReport {
-    let (task, serial, error) = (id(7).into(), Some(serial(1)), "failed".into());
+    let task = id(7).into();
+    let serial = Some(serial(1));
+    let error = "failed".into();
     TaskCertificateReport { task, position: 1, serial, revision: 3, loaded_revision: 2, error }
 }
 
 #[test]
 fn certificate_commands_round_trip() {
     let holder = Holder::Service { service: id(4).into(), grant: id(5) };
-    let (root, keys) = (Some(ca(1)), vec![(id(1), sealed(1))]);
+    let root = Some(ca(1));
+    let keys = vec![(id(1), sealed(1))];
     let actions = [
         CertAction::Record(Box::new(record(1, holder)), Some((shared(), sealed(2)))),
         CertAction::Record(Box::new(record(1, Holder::User)), None),
@@ -137,7 +143,9 @@ fn certificate_state_is_restored_from_a_snapshot() {
             exposed_index: 6,
             ..Workload::default()
         };
-        let (service, grant, mut profile) = (id(4).into(), id(5), profile());
+        let service = id(4).into();
+        let grant = id(5);
+        let mut profile = profile();
         profile.version = 7;
         workload.profiles.insert("shop".into(), Arc::new(profile));
         workload.keys.insert(id(6), StoredKey { sealed: sealed(1), index: 8 });
@@ -152,7 +160,8 @@ fn certificate_state_is_restored_from_a_snapshot() {
             (id(7).into(), 1),
             Arc::new(Holding { report: report(), at_secs: 9, loaded: Some(serial(2)) }),
         );
-        let (state, mut restoring) = (builder.finish(), StateBuilder::default());
+        let state = builder.finish();
+        let mut restoring = StateBuilder::default();
         records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
         assert_eq!(restoring.finish().workload(), state.workload());
     }

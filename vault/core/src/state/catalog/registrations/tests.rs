@@ -17,7 +17,8 @@ fn id(n: usize) -> ObjectId {
 
 fn owner(state: &mut State, n: usize) -> Owner {
     let name = SubjectName::parse(&format!("app{n}")).unwrap();
-    let (policy, subject) = (Arc::make_mut(&mut state.policy), name.clone());
+    let policy = Arc::make_mut(&mut state.policy);
+    let subject = name.clone();
     policy.put_identity(Identity::new(id(n), name.clone()));
     policy.put_binding(Binding {
         subject,
@@ -79,7 +80,8 @@ fn instances_and_checks_are_bounded() {
 
 #[test]
 fn updates_and_new_leaders_restart_the_ttl() {
-    let (mut state, mut timers) = (cluster(), CheckTimers::default());
+    let mut state = cluster();
+    let mut timers = CheckTimers::default();
     let one = instance(&owner(&mut state, 1), 1, 1);
     state.registrations.insert(one.clone());
     assert!(!tick(&mut state, &mut timers, 0));
@@ -93,7 +95,8 @@ fn updates_and_new_leaders_restart_the_ttl() {
 
 #[test]
 fn flapping_check_delays_only_its_owner() {
-    let (mut state, mut timers) = (cluster(), CheckTimers::default());
+    let mut state = cluster();
+    let mut timers = CheckTimers::default();
     let [noisy, quiet] = [1, 2].map(|n| instance(&owner(&mut state, n), n, 1));
     state.registrations.insert(noisy.clone());
     let reports = [Critical, Passing].into_iter().cycle().take(201).filter(|status| {
@@ -108,7 +111,8 @@ fn flapping_check_delays_only_its_owner() {
 
 #[test]
 fn slow_probes_use_only_their_owners_share() {
-    let (mut state, mut timers) = (cluster(), CheckTimers::default());
+    let mut state = cluster();
+    let mut timers = CheckTimers::default();
     let owners = [1, 2].map(|n| owner(&mut state, n));
     for n in 0..=100 {
         let mut one = instance(&owners[n / 100], n, 1);

@@ -185,7 +185,8 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let of = |state: &State, n: u8| {
         CertificateSummary::of(&state.node(node_id(n)).unwrap().certificate).serial
     };
-    let (manager, worker) = (of(&state, 3), of(&state, 4));
+    let manager = of(&state, 3);
+    let worker = of(&state, 4);
     let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
     state.run(4, at_secs(NOW_SECS + 1, Action::Node(NodeAction::Report(heard))));
     assert!(serials(&state).is_empty());

@@ -97,7 +97,8 @@ impl<'a> Round<'a> {
     }
 
     fn reason_to_stop(&self) -> Option<String> {
-        let (Self { state, secret, rotation, now }, schedule) = (self, &self.rotation.schedule);
+        let Self { state, secret, rotation, now } = self;
+        let schedule = &self.rotation.schedule;
         let resume = || {
             let interval = format_duration(schedule.every_secs);
             format!("coffer secret update --rotate-every {interval} {}", quoted(&secret.name))
@@ -173,7 +174,8 @@ impl<'a> Round<'a> {
             !task.status.state.has_ended()
                 || task.status.state == TaskState::Orphaned && state.is_unreachable(task.node)
         })?;
-        let (name, node) = (state.holder_name(task.service), state.node_name(task.node));
+        let name = state.holder_name(task.service);
+        let node = state.node_name(task.node);
         let is_lasting = state.is_unreachable(task.node);
         let reason = if is_lasting {
             format!(
@@ -218,7 +220,8 @@ impl<'a> Round<'a> {
     /// Describes the failure of the job's current run. It leaves out the task's own error, which can
     /// quote the output of a health check.
     fn job_failure(&self, job: &Service, progress: JobProgress) -> Option<Failure> {
-        let (name, timeout_secs) = (&job.spec.name, self.rotation.schedule.timeout_secs);
+        let name = &job.spec.name;
+        let timeout_secs = self.rotation.schedule.timeout_secs;
         let failed = self.failed_task(job);
         let reason = if let Some(code) = failed.and_then(|task| task.status.exit_code) {
             format!("job {name} exited with status {code}. See: coffer service logs {name}")

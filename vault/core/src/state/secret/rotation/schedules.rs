@@ -261,7 +261,8 @@ impl State {
 
 /// Returns the reason that a service cannot be the secret's rotation job.
 pub(super) fn job_misfit(job: &Service, secret: &Versioned) -> Option<String> {
-    let (name, spec) = (&job.spec.name, &job.spec);
+    let name = &job.spec.name;
+    let spec = &job.spec;
     if spec.mode != Mode::ReplicatedJob || spec.replicas == 0 {
         return Some(format!(
             "service {name} must have --mode replicated-job and at least one replica"

@@ -14,7 +14,9 @@ use crate::workload::{
 const WEEK: u64 = 7 * 86_400;
 
 fn profile(name: &str, dns: &str, expected: Option<u64>) -> Action {
-    let (name, dns, ip) = (name.into(), vec![dns.into()], vec!["node".into()]);
+    let name = name.into();
+    let dns = vec![dns.into()];
+    let ip = vec!["node".into()];
     let profile = Profile::parse(ProfileSpec { name, dns, ip, ..ProfileSpec::default() }).unwrap();
     Action::Cert(CertAction::PutProfile(Box::new(profile), expected))
 }
@@ -47,7 +49,8 @@ fn serial(number: u64) -> Serial {
 }
 
 fn issue(record: Record) -> Action {
-    let (serial, key) = (record.serial, id_of(&format!("key-{}", record.index)));
+    let serial = record.serial;
+    let key = id_of(&format!("key-{}", record.index));
     let shared = matches!(record.request.holder, Holder::Service { .. })
         .then(|| (SharedCertificate { serial, key, leaf: String::new() }, sealed()));
     Action::Cert(CertAction::Record(Box::new(record), shared))
@@ -78,7 +81,8 @@ impl World {
             start_secs: 0,
             expiry_secs: 52 * WEEK,
         };
-        let (root, signer) = (ca(name), ca(&format!("{name}-signer")));
+        let root = ca(name);
+        let signer = ca(&format!("{name}-signer"));
         let keys = vec![(root.id, sealed()), (signer.id, sealed())];
         let new = Replacement {
             expected: self.ca_version(),
@@ -113,7 +117,8 @@ impl World {
 
     /// Creates the service `shop-api` with one task on node 3.
     fn running(mut self, grant: CertificateGrant) -> Self {
-        let (id, service) = (id_of("task").into(), id_of("shop-api").into());
+        let id = id_of("task").into();
+        let service = id_of("shop-api").into();
         let task = NewTask { id, service, slot: 1, node: node_id(3), attempt: 0, beside: vec![] };
         let schedule = Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]));
         self.root([create(certified("shop-api", grant)), schedule]);
@@ -122,7 +127,8 @@ impl World {
 
     /// Returns the request that the task's node would trigger, or `None` if nothing is due.
     fn due(&self, held: Option<Serial>, now_secs: u64) -> Option<CertificateRequest> {
-        let (task, address) = (id_of("task").into(), Some([10, 0, 0, 3].into()));
+        let task = id_of("task").into();
+        let address = Some([10, 0, 0, 3].into());
         let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held, address };
         self.state.plan_task_certificate(node_id(2), &asked, now_secs).unwrap_err();
         match self.state.plan_task_certificate(node_id(3), &asked, now_secs).unwrap() {
@@ -140,7 +146,9 @@ impl World {
     }
 
     fn report(&mut self, serial: Option<Serial>, is_loaded: bool) {
-        let (task, revision, error) = (id_of("task").into(), self.state.index(), String::new());
+        let task = id_of("task").into();
+        let revision = self.state.index();
+        let error = String::new();
         let loaded_revision = if is_loaded { revision } else { 0 };
         let report =
             TaskCertificateReport { task, position: 0, serial, revision, loaded_revision, error };
@@ -198,7 +206,8 @@ fn automatic_rollback_does_not_restore_profile_access() {
     let mut world = World::with_ca().running(from("bank-tls"));
     world.root([give("ci deployer bank-tls", FOREVER)]);
     world.by("ci", update(certified("shop-api", from("default")))).unwrap();
-    let (id, since) = (id_of("shop-api"), world.state.index());
+    let id = id_of("shop-api");
+    let since = world.state.index();
     let failure = TaskChange::UpdateTransition(
         id.into(),
         since,
@@ -219,7 +228,8 @@ fn only_a_confirmed_hostname_is_certified() {
         ..from("hosts")
     };
     let mut world = World::with_ca().running(grant);
-    let (task, address) = (id_of("task").into(), Some([10, 0, 0, 3].into()));
+    let task = id_of("task").into();
+    let address = Some([10, 0, 0, 3].into());
     let asked = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held: None, address };
     let refusal = world.state.plan_task_certificate(node_id(3), &asked, 0).unwrap_err();
     assert!(refusal.text.contains("unconfirmed"), "{refusal}");
@@ -275,7 +285,8 @@ fn root_rotation_waits_until_programs_have_reloaded() {
 fn full_quota_affects_only_its_owner_until_expiry() {
     let mut request = by_hand("shop-tls", None, &vec!["a".repeat(60); 4].join("."));
     (request.names, request.owner) = (vec![request.names[0].clone(); 100], "user dev".into());
-    let (mut records, mut record) = (Records::default(), World::with_ca().sign(request));
+    let mut records = Records::default();
+    let mut record = World::with_ca().sign(request);
     for number in 0..2_000 {
         if records.require_room(&record).is_ok() {
             records.insert(Record { serial: serial(number), ..record.clone() });
@@ -317,10 +328,12 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
         World::with_ca().running(CertificateGrant { per: Per::Task, ..from("default") });
     let mut request = world.due(None, 0).unwrap();
     request.names = vec![Name::parse(&vec!["a".repeat(60); 4].join(".")).unwrap(); 100];
-    let (healthy, record) = (world.deliver(), world.sign(request));
+    let healthy = world.deliver();
+    let record = world.sign(request);
     let mut records = world.state.workload().records.clone();
     for index in 1_000..2_000 {
-        let (mut record, id) = (record.clone(), id_of(&format!("task-{index}")).into());
+        let mut record = record.clone();
+        let id = id_of(&format!("task-{index}")).into();
         let Holder::Task { task, .. } = &mut record.request.holder else { unreachable!() };
         *task = id;
         records.require_room(&record).unwrap();

@@ -9,7 +9,8 @@ fn keys(action: KeyAction) -> Action {
 }
 
 fn draft(key: &str, number: u32) -> KeyPut {
-    let (name, id) = (parse_key(key).unwrap(), id_of(key));
+    let name = parse_key(key).unwrap();
+    let id = id_of(key);
     KeyPut { name, id, number, sealed: sealed(), flags: 0, cas: None, same_as: None }
 }
 

@@ -27,7 +27,8 @@ fn canary(number: u32, json: &str) -> Action {
 
 /// Returns a service that is granted a field, or the whole value if `field` is empty.
 fn reader(name: &str, field: &str, version: &str) -> ServiceSpec {
-    let (field, version) = (FieldName::parse(field).ok(), VersionRef::parse(version).unwrap());
+    let field = FieldName::parse(field).ok();
+    let version = VersionRef::parse(version).unwrap();
     granting(name, vec![Grant { version, field, ..grant(id_of(DB), DB, "x") }])
 }
 
@@ -39,7 +40,8 @@ fn with_fields() -> World {
 }
 
 fn start_task() -> (TaskId, Action) {
-    let (id, node) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(2)));
+    let id = TaskId::from_entropy(entropy(30));
+    let node = NodeId::from_entropy(entropy(2));
     let service = id_of("shop-web").into();
     let new = NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] };
     (id, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])))
@@ -110,10 +112,12 @@ fn canary_fails_rather_than_break_the_previous_label() {
 // Covers case 5 in docs/attacks.md.
 #[test]
 fn failing_task_does_not_regain_the_whole_object() {
-    let (mut world, (task, start)) = (with_fields(), start_task());
+    let mut world = with_fields();
+    let (task, start) = start_task();
     world.root([create(reader("shop-web", "", "current")), start]);
     world.root([update(reader("shop-web", "a", "current"))]);
-    let (id, since) = (id_of("shop-web"), world.state.index());
+    let id = id_of("shop-web");
+    let since = world.state.index();
     let back = TaskChange::UpdateTransition(id.into(), since, UpdateTransition::RollBack(task));
     world.root([Action::Service(ServiceAction::ChangeTasks(vec![back]))]);
     let update = world.state.services().get(id).unwrap().update.as_ref().unwrap();

@@ -18,7 +18,8 @@ impl World {
     }
 
     pub(super) fn plan(&self, session: Option<&str>, text: &str) -> Result<Plan, AccessRefusal> {
-        let (file, actor) = (PolicyFile::parse(text).unwrap(), session.map(actor));
+        let file = PolicyFile::parse(text).unwrap();
+        let actor = session.map(actor);
         self.state.plan_policy(&file, actor.as_ref(), self.now, || id_of("new"))
     }
 
@@ -146,7 +147,8 @@ fn only_access_changes_invalidate_a_plan() {
 #[test]
 fn team_lead_can_apply_policy_only_within_their_scope() {
     let mut world = shop();
-    let (all, own) = (world.export(None), world.export(Some("lead")));
+    let all = world.export(None);
+    let own = world.export(Some("lead"));
     assert!(
         own.starts_with("scope shop-*\ngrant app reader shop-db\n") && !own.contains("boss"),
         "{own}"

@@ -11,7 +11,8 @@ fn kv(action: KvAction) -> Action {
 }
 
 fn mount(name: &str, rules: RulesChange) -> Action {
-    let (name, description) = (MountName::parse(name).unwrap(), None);
+    let name = MountName::parse(name).unwrap();
+    let description = None;
     kv(KvAction::ConfigureMount(MountChange {
         name,
         is_new: false,
@@ -51,7 +52,8 @@ impl World {
 
     fn put(&self, name: &str, cas: Option<i64>) -> Action {
         let number = self.state.secrets().get(id_of(name)).map_or(1, |one| one.next);
-        let (key, form) = (self.key(name), Form::default());
+        let key = self.key(name);
+        let form = Form::default();
         kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas, origin: None })))
     }
 
@@ -172,7 +174,10 @@ fn larger_limit_of_secret_and_mount_applies() {
 #[test]
 fn write_is_rejected_during_a_canary() {
     let mut world = World::with_versions(1);
-    let (id, form, label, expected) = (id_of(DB), Form::default(), None, None);
+    let id = id_of(DB);
+    let form = Form::default();
+    let label = None;
+    let expected = None;
     let version = NewVersion {
         id,
         number: 2,
@@ -252,7 +257,8 @@ fn folders_list_one_level_of_visible_keys() {
 fn import_respects_numbers_grants_and_mount_rules() {
     let import = |world: &World, number, is_destroyed| {
         let origin = Some(Origin { created_at: world.now, deleted_at: None, is_destroyed });
-        let (key, form) = (world.key(DB), Form::default());
+        let key = world.key(DB);
+        let form = Form::default();
         kv(KvAction::Put(Box::new(Put { key, number, sealed: sealed(), form, cas: None, origin })))
     };
     let mut world = World::with_versions(2);

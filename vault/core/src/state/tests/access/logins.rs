@@ -62,7 +62,8 @@ fn session_ends_on_logout_revocation_or_expiry() {
 
 #[test]
 fn suspension_blocks_login_and_socket_group_rights() {
-    let (mut world, node) = (World::of(&["bob"]), NodeId::from_entropy(entropy(2)));
+    let mut world = World::of(&["bob"]);
+    let node = NodeId::from_entropy(entropy(2));
     let user = |node| {
         Some(Actor {
             uid: 1000,

@@ -26,7 +26,8 @@ fn world_of(bindings: &[&str]) -> World {
 }
 
 fn corp() -> Issuer {
-    let (name, url) = (IssuerName::parse("corp").unwrap(), HttpsUrl::parse("https://id").unwrap());
+    let name = IssuerName::parse("corp").unwrap();
+    let url = HttpsUrl::parse("https://id").unwrap();
     let client = Some(OidcClient { id: "coffer".into(), ..OidcClient::default() });
     Issuer { client, ..Issuer::new(name, IssuerKind::Oidc, url) }
 }
@@ -52,7 +53,8 @@ fn trust(name: &str, text: &str) -> Action {
 }
 
 fn jwt_login(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
-    let (session, login) = (key_of(session), JwtLogin::parse(login).unwrap());
+    let session = key_of(session);
+    let login = JwtLogin::parse(login).unwrap();
     let mut entry = JwtEntry { session, login, groups: Vec::new(), code: None, newcomer: None };
     fill(&mut entry);
     Action::Access(PolicyChange::JwtLogin(Box::new(entry)))
@@ -64,14 +66,15 @@ fn job(session: &str) -> Action {
 
 /// Adds a token that is restricted to the network 10.0.0.0/8.
 pub(super) fn token(name: &str, secret: &str, until_ns: u64) -> Action {
-    let (digest, from) =
-        (AccessDigest(bytes_of(secret)), vec![Network::parse("10.0.0.0/8").unwrap()]);
+    let digest = AccessDigest(bytes_of(secret));
+    let from = vec![Network::parse("10.0.0.0/8").unwrap()];
     let token = AccessToken { digest, until: Timestamp::from_nanos(until_ns), from, used_at: None };
     change(name, |change| change.add_token = Some(token))
 }
 
 pub(super) fn token_login(session: &str, secret: &str, from: &str) -> Action {
-    let (session, token) = (key_of(session), AccessDigest(bytes_of(secret)));
+    let session = key_of(session);
+    let token = AccessDigest(bytes_of(secret));
     Action::Access(PolicyChange::TokenLogin {
         session,
         token,

@@ -91,7 +91,8 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
         .filter(own)
         .flat_map(|one| [1, 100, 200].map(|secs| (one, secs)))
     {
-        let (at, pattern) = (Timestamp::from_nanos(secs * SECOND), one.names.as_str());
+        let at = Timestamp::from_nanos(secs * SECOND);
+        let pattern = one.names.as_str();
         for (verb, kind, name) in questions().filter(|_| at < one.until.min(identity.until)) {
             let folded = name.to_lowercase();
             let fits = match (kind.has_names(), pattern.strip_suffix('*')) {
@@ -149,12 +150,13 @@ impl World {
             Attempt::Single(action) => self.by(session, action),
             Attempt::Batch(actions) => {
                 let step = |action| if let Action::Access(step) = action { step } else { panic!() };
-                let (index, steps) =
-                    (self.state.policy().index(), actions.into_iter().map(step).collect());
+                let index = self.state.policy().index();
+                let steps = actions.into_iter().map(step).collect();
                 self.by(session, Action::Access(PolicyChange::Apply(Batch { index, steps })))
             }
             Attempt::Request(Binding { role, names, until, .. }) => {
-                let (id, requester) = (format!("r{}", self.state.index()), name(self, session));
+                let id = format!("r{}", self.state.index());
+                let requester = name(self, session);
                 self.by(
                     session,
                     asking(&id, &format!("{requester} {role} {names}"), until.secs().min(300) - 1),
@@ -202,7 +204,8 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
 /// agree.
 fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
     check(bug, world(), |world| {
-        let (rights, expected) = (world.rights("ann"), expected(&world, "ann"));
+        let rights = world.rights("ann");
+        let expected = expected(&world, "ann");
         for (verb, kind, name) in questions() {
             let may = expected.contains(&(world.now, verb, kind, name));
             prop_assert_eq!(rights.may(verb, kind, name), may, "{} {}/{}", verb, kind, name);
@@ -292,7 +295,8 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
         for one in [&mut world, &mut other] {
             one.root(PEOPLE_HERE.map(|name| change(name, |it| it.is_suspended = Some(false))));
         }
-        let (before, file) = (world.clone(), other.export(None));
+        let before = world.clone();
+        let file = other.export(None);
         let plan = world.plan(None, &file).unwrap();
         world.root([Action::Access(PolicyChange::Apply(plan.batch))]);
         prop_assert_eq!(world.export(None), file.as_str());
@@ -317,7 +321,8 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
             };
             let is_told =
                 |is_gain| (0..plan.effects.listed.len()).any(|index| matches(is_gain, index));
-            let (was, is) = (may(&before), may(&world));
+            let was = may(&before);
+            let is = may(&world);
             prop_assert!(was == is || is_told(is), "the plan omits {} {}/{}", verb, kind, name);
             prop_assert!(
                 is || !is_told(true),
@@ -408,7 +413,8 @@ fn bindings_are_additive_and_order_independent() {
 #[test]
 fn lists_and_lookups_treat_hidden_objects_as_missing() {
     let checked = check(None, world(), |world| {
-        let (rights, state) = (world.rights("ann"), &world.state);
+        let rights = world.rights("ann");
+        let state = &world.state;
         let mut without = world.clone();
         without.root(
             SERVICES_HERE.map(|name| Action::Service(ServiceAction::Remove(id_of(name).into()))),

@@ -59,7 +59,8 @@ impl World {
     }
 
     fn generated(&self) -> Action {
-        let (id, expected) = (self.db().id, Some(self.db().meta.version_index));
+        let id = self.db().id;
+        let expected = Some(self.db().meta.version_index);
         act(RotationAction::Create(NewVersion { id, expected, ..new_version(0, self.db().next) }))
     }
 
@@ -77,7 +78,8 @@ impl World {
 
     fn start_job(&mut self) -> TaskId {
         let id = TaskId::from(id_of(&self.state.index().to_string()));
-        let (service, node) = (id_of("shop-job").into(), NodeId::from_entropy(entropy(2)));
+        let service = id_of("shop-job").into();
+        let node = NodeId::from_entropy(entropy(2));
         let task = NewTask { id, service, slot: 1, node, attempt: 0, beside: Vec::new() };
         self.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]))]);
         id

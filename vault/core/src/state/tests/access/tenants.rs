@@ -9,7 +9,8 @@ use crate::state::command::{SecretAction, ServiceAction};
 #[test]
 fn automatic_rollback_requires_the_authors_rights() {
     for (is_revoked, expected) in [(false, "shop-db"), (true, "shop-key")] {
-        let (mut world, id) = (shop(), id_of("shop-web"));
+        let mut world = shop();
+        let id = id_of("shop-web");
         world.by("ci", update(reading("shop-web", &["shop-key"]))).unwrap();
         let since = world.state.index();
         world.root(is_revoked.then(|| take("ci deployer shop-*")));
@@ -51,7 +52,8 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
 
 #[test]
 fn canary_fails_when_its_author_loses_write_access() {
-    let (mut world, id) = (shop(), id_of("shop-db"));
+    let mut world = shop();
+    let id = id_of("shop-db");
     let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
     world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))).unwrap();
     let decisions = |world: &World| decide(&world.state, world.now, &mut CanaryTimers::default());
@@ -91,14 +93,16 @@ fn command_cost_grows_with_affected_objects_and_tasks() {
 
 #[test]
 fn rollback_capacity_stays_reserved_until_update_finishes() {
-    let (mut world, id) = (shop(), id_of("shop-web"));
+    let mut world = shop();
+    let id = id_of("shop-web");
     world.root([update(ServiceSpec { replicas: 10_000, ..reading("shop-web", &["shop-db"]) })]);
     let mut small = reading("shop-web", &["shop-key"]);
     small.update.on_failure = FailureAction::Rollback;
     world.by("ci", update(small)).unwrap();
     let since = world.state.index();
     let has_room = |world: &World| {
-        let (own, team) = (Growth { memory_bytes: 0, tasks: 1 }, Names::parse("shop-*").unwrap());
+        let own = Growth { memory_bytes: 0, tasks: 1 };
+        let team = Names::parse("shop-*").unwrap();
         world.state.check_prefix_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
     };
     assert!(!has_room(&world));

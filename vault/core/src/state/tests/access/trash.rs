@@ -66,7 +66,8 @@ fn undelete_purge_move_and_copy_check_every_right() {
 
 #[test]
 fn old_name_gives_no_access_after_a_rename() {
-    let (mut world, web) = (shop(), id_of("shop-web"));
+    let mut world = shop();
+    let web = id_of("shop-web");
     world.root([update(reading("shop-web", &["shop-key"]))]);
     let spec_index = world.state.services().get(web).unwrap().spec_index;
     world.root([rename("shop-db", "bank-moved"), rename("shop-key", "shop-new")]);
@@ -85,7 +86,8 @@ fn old_name_gives_no_access_after_a_rename() {
 
 #[test]
 fn only_admins_rename_the_api_ports_secrets() {
-    let (mut world, key) = (shop(), id_of("shop-key"));
+    let mut world = shop();
+    let key = id_of("shop-key");
     let certificate = Some(ApiCertificate::Secrets { chain: key, key });
     let api = ApiChange { certificate, ..ApiChange::default() };
     let change = SettingsChange { api, ..SettingsChange::default() };
@@ -120,7 +122,8 @@ fn deleted_secret_expires_after_seven_days() {
 #[test]
 fn stale_purge_keeps_a_secret_that_was_removed_again() {
     let mut world = with_deleted(&["a"]);
-    let (ids, seen) = (vec![id_of("a")], world.state.index());
+    let ids = vec![id_of("a")];
+    let seen = world.state.index();
     world.root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
     let late = SecretAction::Trash(TrashChange { ids, seen, step: TrashStep::MakeRoom(None) });
     assert_eq!(world.apply(None, Action::Secret(late)), Err(Refusal::OutOfSequence));

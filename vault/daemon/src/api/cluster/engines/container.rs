@@ -89,7 +89,8 @@ fn mount(mount: &service::Mount) -> Mount {
             message.bind_options = propagation.map(|propagation| BindOptions { propagation });
         }
         Source::Volume(volume) => {
-            let (name, options) = (volume.driver.clone(), volume.options.clone());
+            let name = volume.driver.clone();
+            let options = volume.options.clone();
             let has_driver = !name.is_empty() || !options.is_empty();
             message.r#type = 1;
             message.source.clone_from(&volume.name);
@@ -110,7 +111,8 @@ fn mount(mount: &service::Mount) -> Mount {
 /// Returns the task's resource limits and reservations.
 pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
     let of = |nano_cpus, memory_bytes| {
-        let (nano_cpus, memory_bytes) = (number(nano_cpus), number(memory_bytes));
+        let nano_cpus = number(nano_cpus);
+        let memory_bytes = number(memory_bytes);
         Some(Resources { nano_cpus, memory_bytes })
     };
     ResourceRequirements {

@@ -54,7 +54,8 @@ pub(in crate::api) async fn fill(
     texts(container).for_each(|(text, _)| text.clear());
     let recipient =
         recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
-    let (values, task) = (open(manager, task.files().filter(|_| needs_values))?, task.clone());
+    let values = open(manager, task.files().filter(|_| needs_values))?;
+    let task = task.clone();
     let filled = recipient.fill(move |filler| {
         let texts = originals
             .iter()
@@ -112,7 +113,8 @@ fn open(
     manager: &Arc<Manager>,
     keys: impl Iterator<Item = ValueKey>,
 ) -> Result<BTreeMap<ValueKey, Value>, String> {
-    let (sealed, mut values) = (Values::Sealed(Arc::clone(manager)), BTreeMap::new());
+    let sealed = Values::Sealed(Arc::clone(manager));
+    let mut values = BTreeMap::new();
     let mut reader = sealed.reader();
     for key in keys.collect::<BTreeSet<_>>() {
         values.extend(reader.get(key).map_err(|error| chain(&error))?.map(|value| (key, value)));

@@ -51,7 +51,8 @@ impl Source {
         filter: v1::AuditFilter,
         after: Option<u64>,
     ) -> Self {
-        let (next, buffer) = (after.map(|number| number.saturating_add(1)), VecDeque::new());
+        let next = after.map(|number| number.saturating_add(1));
+        let buffer = VecDeque::new();
         Self {
             holder,
             log,
@@ -92,8 +93,9 @@ impl Source {
         let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
             let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
-            let (log, filter, sync) =
-                (self.log.to_owned(), Some(self.filter.clone()), !self.has_answered);
+            let log = self.log.to_owned();
+            let filter = Some(self.filter.clone());
+            let sync = !self.has_answered;
             let asked = v1::AuditPageRequest {
                 node: String::new(),
                 log,
@@ -123,7 +125,8 @@ impl Source {
     }
 
     fn gap(&self, page: &v1::AuditPage) -> Option<Answer> {
-        let (name, log) = (&self.holder.hostname, self.log);
+        let name = &self.holder.hostname;
+        let log = self.log;
         let Some(next) = self.next else {
             let since = Timestamp::from_nanos(page.first_at).to_second();
             let text =
@@ -265,8 +268,8 @@ impl Merge {
 
     async fn fill(&mut self, nodes: &Nodes) {
         let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
-        let (limit, backwards) =
-            (share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX), self.is_backwards);
+        let limit = share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX);
+        let backwards = self.is_backwards;
         let mut filling = Vec::new();
         for source in
             self.sources.iter_mut().filter(|source| source.buffer.is_empty() && !source.is_done)

@@ -49,7 +49,8 @@ impl Names {
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
         let mut found =
             self.removals(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
-        let (state, folded) = (nodes.state(), Folded::of(name));
+        let state = nodes.state();
+        let folded = Folded::of(name);
         let values = [state.secrets(), state.configs()]
             .into_iter()
             .filter_map(|table| Some(table.by_name(&folded)?.id));
@@ -118,7 +119,8 @@ impl Names {
                 continue;
             }
             // Deletions of Consul's keys are recorded with the reads.
-            let (changes, reads) = (Log::Changes, Log::Reads);
+            let changes = Log::Changes;
+            let reads = Log::Reads;
             let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
             let source =
                 |log| Source::new(holder.clone(), log, filter.clone(), None).without_sync();

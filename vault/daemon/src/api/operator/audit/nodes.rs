@@ -59,7 +59,8 @@ impl Nodes {
 
     /// Lists the nodes with records, starting with this one. Stock Docker Engines keep none.
     pub(super) fn all(&self) -> Vec<AuditNode> {
-        let (id, state) = (self.manager().map(Manager::node_id), self.state());
+        let id = self.manager().map(Manager::node_id);
+        let state = self.state();
         let hostname = id
             .and_then(|id| state.node(id))
             .map_or_else(coffer_os::hostname, |node| node.hostname.clone());
@@ -87,7 +88,8 @@ impl Nodes {
         holder: &AuditNode,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, String> {
-        let (is_of_opens, limit) = (asked.log == OPENS, usize::try_from(asked.limit).unwrap_or(0));
+        let is_of_opens = asked.log == OPENS;
+        let limit = usize::try_from(asked.limit).unwrap_or(0);
         let page = timeout(PAGE_TIMEOUT, self.fetch(holder, asked)).await;
         let mut page = page
             .map_err(|_| "the request timed out".to_owned())?
@@ -114,10 +116,8 @@ impl Nodes {
                 .page(v1::AuditPageRequest { sync: false, ..asked }, self.is_root)
                 .await;
         };
-        let (asked, standing) = (
-            v1::AuditPageRequest { node: id.to_string(), ..asked },
-            manager.consensus().raft_status(),
-        );
+        let asked = v1::AuditPageRequest { node: id.to_string(), ..asked };
+        let standing = manager.consensus().raft_status();
         if !holder.is_manager && standing.is_leader {
             return self.relay.ask(id, asked).await;
         }

@@ -63,8 +63,9 @@ impl Query {
             0 => usize::MAX,
             limit => limit,
         };
-        let (only, logs, mut names) =
-            (parse_node(&asked.node, &nodes)?, parse_logs(&asked.logs)?, Names::default());
+        let only = parse_node(&asked.node, &nodes)?;
+        let logs = parse_logs(&asked.logs)?;
+        let mut names = Names::default();
         let filter = parse_filter(&asked, &nodes, &mut names).await?;
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
@@ -106,7 +107,8 @@ impl Query {
         for holder in self.only.clone().map_or_else(|| self.nodes.all(), |one| vec![one]) {
             for log in self.logs.iter().filter(|log| holder.is_manager || **log == OPENS) {
                 let key = Source::key(&holder, log);
-                let (filter, after) = (&self.filter, after.get(&key).copied());
+                let filter = &self.filter;
+                let after = after.get(&key).copied();
                 let new = || Source::new(holder.clone(), log, filter.clone(), after);
                 let mut source = known.remove(&key).unwrap_or_else(new);
                 source.holder = holder.clone();
@@ -146,7 +148,8 @@ impl Query {
 
     async fn send_all(&mut self, reader: &Sender) -> Option<()> {
         let mut tail_at = if self.merge.is_backwards { self.seek_to_tail().await } else { 0 };
-        let (mut sent, mut cursor) = (0, None);
+        let mut sent = 0;
+        let mut cursor = None;
         loop {
             let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
             if next.as_ref().is_some_and(|one| one.at < tail_at && is_repeat_count(&one.log, one)) {

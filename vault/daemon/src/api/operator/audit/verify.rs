@@ -112,7 +112,8 @@ async fn verify_one(
     }));
     let numbers =
         known.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
-    let (name, mut answer) = (&node.hostname, v1::VerifyAuditResponse::default());
+    let name = &node.hostname;
+    let mut answer = v1::VerifyAuditResponse::default();
     let reports = match reports(manager, node, numbers).await {
         Ok(reports) => reports,
         Err(status) => {
@@ -123,7 +124,8 @@ async fn verify_one(
         }
     };
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
-    let (reports, now) = (reports.as_chunks::<3>().0, manager.now());
+    let reports = reports.as_chunks::<3>().0;
+    let now = manager.now();
     for log in Log::ALL {
         let compared = known.iter().zip(reports);
         let losses = compared.flat_map(|((chains, at), reports)| {
@@ -137,7 +139,8 @@ async fn verify_one(
             && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_found));
         let Chain { first, first_at, head, .. } =
             reports.first().map(|three| log.of(three).chain).unwrap_or_default();
-        let (hostname, log) = (name.clone(), log.name().to_owned());
+        let hostname = name.clone();
+        let log = log.name().to_owned();
         answer.logs.push(v1::VerifiedLog {
             hostname,
             log,

@@ -47,7 +47,8 @@ async fn next(
     sent: Option<Sent>,
     issued: &mut IssuedCertificates,
 ) -> Result<Sent, Status> {
-    let (manager, start) = (&*reader.manager, Instant::now());
+    let manager = &*reader.manager;
+    let start = Instant::now();
     let applied = || manager.consensus().view().applied_index();
     while let Some((last, index)) = &sent {
         sleep(CHECK_INTERVAL).await;

@@ -27,8 +27,10 @@ fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
 
 #[test]
 fn ca_reloads_immediately_and_certificate_waits_for_key() {
-    let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
-    let (old, new) = (coffer_testkit::credentials("old"), coffer_testkit::credentials("new"));
+    let folder = coffer_testkit::folder();
+    let now_secs = clock::now().secs();
+    let old = coffer_testkit::credentials("old");
+    let new = coffer_testkit::credentials("new");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
     for (name, text) in [("ca", &old.roots), ("cert", &old.chain), ("key", &key_pem(&old))] {
         put(&folder, name, text);
@@ -62,7 +64,8 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
 
 #[test]
 fn expired_ca_rejects_all_clients() {
-    let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
+    let folder = coffer_testkit::folder();
+    let now_secs = clock::now().secs();
     let own = coffer_testkit::credentials("own");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
     for (name, text) in [("ca", &own.roots), ("cert", &own.chain), ("key", &key_pem(&own))] {

@@ -13,7 +13,8 @@ fn logged_in() -> World {
 }
 
 fn child(name: &str, parent: &str, terms: LeaseTerms) -> Action {
-    let (key, parent) = (key_of(name), key_of(parent));
+    let key = key_of(name);
+    let parent = key_of(parent);
     Action::Access(PolicyChange::Session(SessionChange::CreateChild { key, parent, terms }))
 }
 
@@ -70,7 +71,9 @@ fn zero_and_overflowing_lifetimes_still_expire() {
 #[test]
 fn renewal_stops_at_the_limit_of_each_session() {
     let mut world = logged_in();
-    let (session, token, from) = (key_of("role"), AccessDigest(bytes_of("t")), [10; 4].into());
+    let session = key_of("role");
+    let token = AccessDigest(bytes_of("t"));
+    let from = [10; 4].into();
     world.root([
         Action::Access(PolicyChange::TokenLogin { session, token, from, is_extensible: true }),
         token_login("cli", "t", "10.0.0.1"),
